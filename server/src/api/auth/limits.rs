@@ -4,7 +4,9 @@
 pub const PASSWORD_BYTES_MAX: usize = 72;
 /// Calls of one keyspace that may wait for a password worker. More get `TooManyRequests`.
 pub const PASSWORDS_WAITING_MAX: usize = 4096;
-/// A call that has waited this many times as long as any client that gave up is served in its turn.
+/// Once clients start to give up, the newest waiting call gets the next password worker. A call
+/// keeps its place at the front only if it has waited this many times as long as any client that
+/// gave up.
 pub const PATIENT_WAIT_FACTOR: u32 = 2;
 /// Maximum total size of the accepted and rejected JWTs that a keyspace remembers: about 8 000
 /// with RSA keys.

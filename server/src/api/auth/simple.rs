@@ -7,7 +7,7 @@ use ringbolt_engine::auth::TokenDigest;
 use ringbolt_engine::state::etcd::login_token;
 
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
-/// Gives 91 random bits.
+/// 16 random letters give 91 random bits.
 const SECRET_LETTERS: usize = 16;
 
 /// The random part of a token.
@@ -34,7 +34,8 @@ impl Secret {
         digest_of(&self.0)
     }
 
-    /// What takes the place of that hash in a mixed cluster, whose etcd members need the secret.
+    /// The secret itself, in the form of a digest. It replaces the hash in a mixed cluster (one
+    /// that may have etcd members), because etcd needs the plain secret.
     #[must_use]
     pub fn for_etcd(&self) -> TokenDigest {
         login_token(self.0.as_bytes()).expect("a secret is shorter than a digest")
@@ -55,7 +56,8 @@ pub fn parse(token: &str) -> Option<(RaftIndex, TokenDigest)> {
     Some((RaftIndex(index.parse().ok()?), digest_of(secret)))
 }
 
-/// What members know `token` by, if a mixed cluster has issued it.
+/// The value under which members have stored `token`, if it was issued while the cluster was mixed.
+/// See [`Secret::for_etcd`].
 #[must_use]
 pub fn for_etcd(token: &str) -> Option<TokenDigest> {
     login_token(token.as_bytes().get(..SECRET_LETTERS)?)

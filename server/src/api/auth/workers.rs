@@ -1,8 +1,9 @@
 //! Runs password hashing and token signing off the shard, a limited number at a time.
 //!
-//! Calls take turns in the order of arrival until a client gives up. The oldest calls are then the
-//! next to give up, and would do so during their hashing, so the newest goes first until the queue
-//! is empty. A call that has waited far longer than any client that gave up keeps its turn.
+//! Calls are served in the order of arrival until a client gives up waiting. From then on, the
+//! oldest calls are likely to give up while their hash is being computed, which wastes the work, so
+//! the newest call goes first until the queue is empty. A call that has waited far longer than any
+//! client that gave up still goes first, because its client is evidently patient.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -51,8 +52,9 @@ impl Workers {
         })
     }
 
-    /// Runs `work` on a thread of its own. `cancel` ends only the wait for a turn: work that has
-    /// begun keeps its turn, so that clients who cancel cannot multiply the threads.
+    /// Runs `work` on a thread of its own, once a worker is free. `cancel` ends only the wait for a
+    /// worker. Work that has begun occupies its worker until it is done, so that clients cannot
+    /// multiply the threads by cancelling.
     ///
     /// # Errors
     /// `TooManyRequests` if the queue is full; `Canceled`.
@@ -147,8 +149,9 @@ mod tests {
         assert_eq!(*order.borrow(), [0, 5900, 5500, 5100]);
     }
 
-    /// While the one thread is blocked, the shard runs on, and the calls behind it keep their
-    /// order. A call that is canceled while it waits never runs, and loses no turn.
+    /// While the only worker thread is blocked, the shard keeps running, and the waiting calls keep
+    /// their order. A call that is canceled while it waits never runs, and does not use up the
+    /// worker.
     #[test]
     fn calls_take_turns() {
         let executor = Executor::new(make_driver(Engine::Epoll, 1).unwrap().0);

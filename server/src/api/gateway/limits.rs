@@ -5,11 +5,12 @@ use std::time::Duration;
 /// The JSON text of a request may be this many times the gRPC receive limit. Base64 takes 4/3, and
 /// some encoders write each of its slashes as two characters.
 pub const TEXT_EXPANSION_MAX: usize = 3;
-/// Once more than this of a JSON value has arrived, the rest needs a reservation.
+/// Once more than this of a JSON value has arrived, the rest is read only after memory has been
+/// reserved for the whole value.
 pub const UNRESERVED_BYTES_MAX: usize = 32 * 1024;
 /// Deepest nesting of JSON objects and arrays. Source: Go's `encoding/json`.
 pub const DEPTH_MAX: usize = 10_000;
-/// Time allowed for each read of a request message that has begun.
+/// Time allowed for each read from the client, once a request message has begun to arrive.
 pub const READ_TIME_MAX: Duration = Duration::from_secs(30);
 /// JSON members and elements that are decoded before the task yields.
 pub const DECODE_STEPS_MAX: usize = 512;

@@ -9,8 +9,8 @@
 //!   as fast as the client reads it. What is buffered meanwhile is charged to the memory budget.
 //! - GW3 A response that fails in the middle of a message is never finished, so the client cannot
 //!   mistake it for a complete one.
-//! - GW4 Memory pressure never changes how a response is framed. A message that is sent as one
-//!   piece waits for its memory.
+//! - GW4 Memory pressure never changes how a response is framed. A message that must be sent as one
+//!   piece (one HTTP/1 chunk) waits until there is memory for all of it, instead of being split.
 //!
 //! Differences from etcd beyond those in docs/manual/json-gateway.md:
 //! - HTTP/2 without TLS is served, and responses flow while an HTTP/1 request is still open.
@@ -63,7 +63,8 @@ pub trait Output {
     /// Queues the status and header fields of a response whose body follows.
     fn start(&mut self, head: Response);
 
-    /// Whether the transport needs the size of a stream's message to frame it as a unit.
+    /// Whether the transport frames each message of a stream as one unit (a *piece*), and so needs
+    /// the message's size in advance.
     fn has_pieces(&self) -> bool {
         false
     }

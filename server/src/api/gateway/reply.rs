@@ -38,11 +38,12 @@ pub struct Reply<'a, O> {
     is_stream: bool,
     /// Converted text that is not sent yet.
     text: Vec<u8>,
-    /// The unsent bytes of a piece whose size was announced to the output.
+    /// The unsent bytes of the current piece: a message whose size was announced to the output, so
+    /// that it is framed as one unit.
     piece_left: usize,
     /// A part of a message has been sent, but not its end (GW3).
     is_mid_message: bool,
-    /// The current message is large, and is held whole.
+    /// The current message is large and is buffered whole, so memory has been reserved for it.
     is_reserved: bool,
 }
 
@@ -135,7 +136,8 @@ impl<'a, O: Output> Reply<'a, O> {
             self.is_stream && size <= SINGLE_CHUNK_BYTES_MAX && self.output.has_pieces();
         self.is_reserved = is_one_piece && size > first.len().max(RESPONSE_EXEMPT_BYTES);
         let mut charge = if self.is_reserved {
-            // GW4. Boxed, so that the future of an idle stream stays small.
+            // GW4: wait for memory rather than split the message. Boxed, so that the future of an
+            // idle stream stays small.
             Box::pin(self.client.share.reserve(self.io, Need::Result, size)).await
         } else {
             self.charge(if is_one_piece { size } else { first.len() })
@@ -198,7 +200,8 @@ impl<'a, O: Output> Reply<'a, O> {
         let total = (self.piece_left == 0).then_some(text.len() + rest);
         self.piece_left = total.unwrap_or(self.piece_left) - text.len();
         self.is_mid_message = true;
-        // Backpressure: the handler waits in turn, because its chunks are not taken.
+        // Backpressure: while this send waits, nothing takes the handler's chunks, so the handler
+        // waits too.
         let sending = self.output.send(total, text.into());
         let sent = if self.is_reserved {
             Box::pin(until_cancelled(needed_by_others(self.io, self.client), sending)).await
@@ -213,7 +216,8 @@ impl<'a, O: Output> Reply<'a, O> {
     }
 }
 
-/// Completes once a slice has taken too long for a client whose memory other calls wait for.
+/// Completes when the send that runs beside it has taken `PACE_INTERVAL` or longer, and other calls
+/// are starved of memory. The slow client then has to give up its reservation.
 async fn needed_by_others(io: &Io, client: &HttpClient) {
     loop {
         io.sleep(PACE_INTERVAL).await;
@@ -253,7 +257,7 @@ pub fn error_response(status: &Status, fields: Fields) -> Response {
     Response::new(http_status(status.code), JSON, body).with_fields(fields)
 }
 
-/// Source: `google/rpc/code.proto`.
+/// The HTTP status for a gRPC status code. Source: `google/rpc/code.proto`.
 fn http_status(code: Code) -> u16 {
     match code {
         Code::Ok => 200,

@@ -1,6 +1,7 @@
 //! Reads the request messages of a gateway call from its body.
 //!
-//! Like a large gRPC request, a large JSON value is read only under a reservation for all of it.
+//! Like a large gRPC request, a large JSON value is read only once memory has been reserved for all
+//! of it.
 
 use bytes::{Buf, Bytes};
 use prost_reflect::MessageDescriptor;
@@ -30,7 +31,8 @@ pub struct Requests<'a, I> {
     unread: Bytes,
     /// Covers the text that is being read or decoded, and a message that waits for the handler.
     charge: Charge,
-    /// Set while `charge` is a reservation.
+    /// Checks that the client sends fast enough to keep its reserved memory. Set while `charge` is
+    /// such a reservation.
     pace: Option<Pace>,
     /// The `Content-Length` of a body with a single request.
     length: Option<usize>,
@@ -126,8 +128,8 @@ impl<'a, I: Input> Requests<'a, I> {
         }
     }
 
-    /// Backpressure: waits for memory for the whole value and its message. Without a length, that
-    /// is the largest value.
+    /// Backpressure: waits until memory can be reserved for the whole JSON value and its protobuf
+    /// form. Without a `Content-Length`, it reserves for the largest value that is allowed.
     async fn reserve(&mut self) {
         let text_bytes_max = self.client.message_bytes_max.saturating_mul(TEXT_EXPANSION_MAX);
         let bytes = self.length.map_or(text_bytes_max, |length| length.min(text_bytes_max));

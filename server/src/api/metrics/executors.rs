@@ -20,7 +20,8 @@ pub fn observe(shard: usize, executor: &Executor) {
     SHARDS.lock().unwrap_or_else(PoisonError::into_inner).insert(shard, times);
 }
 
-/// It is no warning, because a CPU limit or a busy host causes it too.
+/// Logs a pass of the executor that took too long. This is not a warning, because a CPU limit or a
+/// busy host can cause it too.
 fn log_long_pass(pass: LongPass) {
     let mut fields = log::slow_fields(pass.took, LONG_PASS_TIME);
     fields.push(("task", pass.task.into()));

@@ -120,7 +120,8 @@ pub struct ClientUsage {
     pub budget_bytes: usize,
     /// The bytes that the keyspace has charged to that budget, by owner.
     pub used: Usage,
-    /// The used fraction of the budget's room, or the watchers' fraction of the budget if higher.
+    /// How full the budget is: the used fraction of what the watchers leave of it, or the watchers'
+    /// own fraction if that is higher.
     pub fill_ratio: f64,
 }
 
@@ -131,7 +132,8 @@ fn warn_if_slow_disk(took: Duration) {
     }
 }
 
-/// etcd's label for a refused promotion. For two reasons it is not the text that the client gets.
+/// etcd's metric label for a refused promotion of a learner. It is the client's error text, except
+/// for the two reasons that are listed here.
 fn promotion_label(reason: Reason) -> Cow<'static, str> {
     match reason {
         Reason::MemberNotFound => "membership: ID not found".into(),
@@ -217,8 +219,8 @@ impl Metrics {
         *self.limits_source.borrow_mut() = Some(source);
     }
 
-    /// Subscribes to the replica's timings. A turn whose apply stage exceeds `slow` is counted and
-    /// logged.
+    /// Subscribes to the replica's timings. If one pass of the replica's loop spends more than
+    /// `slow` on applying entries, that is counted and logged.
     pub fn observe(self: &Rc<Self>, replica: &Replica, slow: Duration) {
         self.wal_bytes_at_open.set(replica.status().wal.written_bytes);
         let metrics = Rc::downgrade(self);

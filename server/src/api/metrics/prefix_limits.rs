@@ -10,7 +10,7 @@ pub type LimitsSource = Box<dyn Fn() -> Vec<LimitUse>>;
 pub struct LimitUse {
     /// Its prefix.
     pub prefix: String,
-    /// The most of each of [`RESOURCES`].
+    /// The configured maximum for each of [`RESOURCES`], if it has one.
     pub maxima: [Option<u64>; RESOURCES.len()],
     /// The live keys below the prefix.
     pub keys: u64,

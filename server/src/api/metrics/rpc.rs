@@ -344,7 +344,8 @@ fn write_rpc(out: &mut Exposition, method: &Method, rpc: &MethodMetrics, lazy: b
     }
 }
 
-/// Whether a method's series appear only after its first call, as etcd's Lock and Election do.
+/// Whether a method's series appear only after its first call, as those of etcd's Lock and Election
+/// services do.
 fn is_lazy(method: &Method) -> bool {
     matches!(method.service, "v3lockpb.Lock" | "v3electionpb.Election" | "ringboltpb.Backup")
 }

@@ -11,7 +11,9 @@
 //! - AC1 A call is denied only after the member has had time to catch up.
 //! - AC2 A read never returns a newer state than the one that allowed it.
 //! - AC3 A command that apply does not check is proposed only after a read barrier and a check.
-//! - AC4 A member with a leader sends password hashes unchecked only after a read barrier.
+//! - AC4 A snapshot or a backup contains the password hashes. A member that has a leader sends them
+//!   to an unchecked caller (auth is disabled) only after a read barrier, because auth may just
+//!   have been enabled.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -71,14 +73,16 @@ impl<'a> From<&'a Call> for Credentials<'a> {
 }
 
 impl Credentials<'_> {
-    /// A token takes precedence over a certificate, and its CN over a socket's user.
+    /// Identifies the caller. A token takes precedence over a client certificate, and the
+    /// certificate's common name over the user of a Unix socket.
     fn principal(self, keyspace: &Keyspace, state: &State) -> Result<Principal, Status> {
         if let Some(token) = self.metadata.token().filter(|_| state.auth.is_enabled()) {
             return verify_token(keyspace, state, token);
         }
         let of_certificate = self.common_name(keyspace).filter(|_| !self.is_from_gateway());
         let name = of_certificate.filter(|name| !name.is_empty());
-        // No change of the auth store outdates these credentials, and the client has no others.
+        // The auth revision is `u64::MAX`, so that no change of the auth store outdates these
+        // credentials: the client could not get newer ones.
         Ok(match name.or(self.client.socket_user.as_deref()) {
             Some(name) => Principal::user(name.into(), u64::MAX),
             None if of_certificate.is_some() => Principal::nameless(u64::MAX),
@@ -97,7 +101,8 @@ impl Credentials<'_> {
 
 fn verify_token(keyspace: &Keyspace, state: &State, token: &str) -> Result<Principal, Status> {
     let invalid = || Status::new(Code::Unauthenticated, "etcdserver: invalid auth token");
-    // A member whose directory is gone issues simple tokens, whatever `--auth-token` says.
+    // A member whose data directory has been deleted issues simple tokens, whatever `--auth-token`
+    // says, so it must accept them too.
     let is_local = keyspace.authenticator.jwt.is_some()
         && simple::parse(token).is_some()
         && keyspace.replica.status().is_directory_gone;
@@ -105,7 +110,8 @@ fn verify_token(keyspace: &Keyspace, state: &State, token: &str) -> Result<Princ
         let login = verifier.borrow_mut().verify(token, keyspace.unix_time_s());
         return login.ok_or_else(invalid)?.principal(state).map_err(|outdated| match outdated {
             Outdated::History => invalid(),
-            // etcd answers so after any change of users, to a call that names a key.
+            // This is the error with which etcd answers an older JWT after any change of users, if
+            // the call names a key.
             Outdated::Password => status_of(Reason::AuthOldRevision),
         });
     }
@@ -116,7 +122,8 @@ fn verify_token(keyspace: &Keyspace, state: &State, token: &str) -> Result<Princ
     Ok(Principal::user(user, state.auth.revision()))
 }
 
-/// Whether the token that an etcd follower has passed on is an administrator's.
+/// Whether `token` belongs to an administrator. It is used for requests that an etcd follower has
+/// forwarded with its client's token.
 pub(super) fn is_admin(keyspace: &Keyspace, token: &str) -> bool {
     let (state, token) = (keyspace.replica.state(), token.strip_prefix("Bearer ").unwrap_or(token));
     verify_token(keyspace, &state, token).is_ok_and(|user| state.auth.check_admin(&user).is_ok())
@@ -174,15 +181,17 @@ pub(super) fn may_lag(keyspace: &Keyspace) -> bool {
     !keyspace.replica.can_read_locally() && keyspace.replica.has_leader()
 }
 
-/// Waits for those changes, and returns whether they have arrived in time.
+/// Waits until this member has applied all that the leader has committed, for at most one election
+/// timeout. Returns whether it has caught up.
 pub(super) async fn catch_up(keyspace: &Keyspace, responder: &Responder) -> bool {
     let _wait = keyspace.time_wait(responder, Awaited::ReadIndex);
     let (replica, time_max) = (&keyspace.replica, keyspace.replica.config().election_timeout());
     keyspace.io.timeout(time_max, replica.read_barrier()).await == Some(Ok(()))
 }
 
-/// AC4: refuses a snapshot or a backup on a member that has failed to catch up, if its state has
-/// users and would let any caller pass. Without a leader it may be the last copy, and is sent.
+/// AC4: called for a snapshot or a backup after this member has failed to catch up. Refuses it if
+/// the local state has users but auth is disabled, because auth may have been enabled since. A
+/// member without a leader does not refuse, because it may hold the last copy of the data.
 pub(super) fn check_stale_export(keyspace: &Keyspace) -> Result<(), Status> {
     let auth = &keyspace.replica.state().auth;
     if auth.is_unused() || auth.is_enabled() || !may_lag(keyspace) {
@@ -193,7 +202,8 @@ pub(super) fn check_stale_export(keyspace: &Keyspace) -> Result<(), Status> {
     Err(Status::new(Code::Unavailable, text))
 }
 
-/// The rule of the method table, unless the method is open or its handler checks the keys.
+/// The check that the method table demands of the caller. `None` if the method is open to all, or
+/// if its handler checks the permissions on the keys.
 fn method_rule(call: &Call) -> Option<Rule> {
     match call.method.access {
         Access::Open | Access::Keys => None,
@@ -202,14 +212,16 @@ fn method_rule(call: &Call) -> Option<Rule> {
     }
 }
 
-/// AC2, AC3: applies the method table again, because the state has moved on while `call` waited.
+/// AC2, AC3: checks the caller against the method table again, because the auth store may have
+/// changed while `call` waited.
 #[inline]
 pub(super) fn check_method_again(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
     method_rule(call).map_or(Ok(()), |rule| check(keyspace, call, rule).map(drop))
 }
 
-/// Whether `call` waits for this member to catch up before it is checked, because auth may have
-/// been enabled or an admin revoked. The handlers of the exceptions have a read barrier.
+/// Whether an admin-only `call` must wait for this member to catch up before it is checked, because
+/// auth may have been enabled or an admin's role revoked. The methods that are excluded here need
+/// no such wait, because their handlers have a read barrier.
 #[inline]
 pub(super) fn must_catch_up(keyspace: &Keyspace, call: &Call) -> bool {
     use Name::{BackupFull, BackupLog, MemberAdd, MemberPromote, MemberRemove, MemberUpdate};

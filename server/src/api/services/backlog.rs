@@ -1,9 +1,11 @@
-//! The writes that wait for their turn: first for the window of `large_writes`, then for room in
-//! the replica's proposal queue. Each wait keeps the order of arrival, and has a task while writes
-//! are in it. One task for both would hold up small writes whenever it defers after a large one.
+//! The writes that wait before they are proposed. A write waits first for the window that limits
+//! the large writes in flight (see `large_writes`), and then for room in the replica's proposal
+//! queue. Each of the two queues keeps the order of arrival, and has a task while it is not empty.
+//! A single task for both would hold up small writes whenever it yields after a large one.
 //!
 //! The backlog needs no limit of its own: its calls are charged to the memory budget, and a
-//! connection with many of them is not read. The command of a closed call is not, and is purged.
+//! connection with many of them is not read. Once a call has closed, its command is no longer
+//! charged, so such commands are purged periodically.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -30,7 +32,7 @@ pub(super) struct Backlog {
     is_draining: Cell<bool>,
 }
 
-/// Counts a large write against the window until it is dropped.
+/// Counts a large write's bytes against the window of `large_writes` until it is dropped.
 pub(super) struct Slot(Rc<Backlog>, u64);
 
 impl Drop for Slot {
@@ -51,7 +53,8 @@ impl Write {
     }
 }
 
-/// Whether `write` passes the window at once. A large one then has its slot.
+/// Whether `write` may pass the window of `large_writes` without waiting. If a large write passes,
+/// it is given a [`Slot`].
 #[inline]
 pub(super) fn enter_window(keyspace: &Keyspace, write: &mut Write) -> bool {
     let (backlog, demand) = (&keyspace.backlog, write.demand());
@@ -89,14 +92,15 @@ async fn release(keyspace: Rc<Keyspace>) {
         if write.is_open() {
             advance(&keyspace, *write, Gate::Room);
         }
-        // Encoding a large command takes a while.
+        // Encoding a large command takes a while, so let other tasks run before the next one.
         io.defer().await;
     }
     backlog.window.borrow_mut().waiting.shrink_to_fit();
     backlog.is_releasing.set(false);
 }
 
-/// Whether `command` may be submitted at once. One that frees resources overtakes those that wait.
+/// Whether `command` may be submitted at once. A compaction, a lease revocation or an alarm command
+/// can free resources, so it overtakes the writes that wait.
 #[inline]
 pub(super) fn has_room(keyspace: &Keyspace, command: &Command) -> bool {
     match command {

@@ -55,7 +55,8 @@ async fn send_state(
     if !source.is_current {
         access::check_stale_export(keyspace)?;
     }
-    // No await lies between the check, the export and the position, so they are of the same index.
+    // No await lies between the permission check, the start of the export and the reading of its
+    // position, so all three see the same applied index.
     access::check_method_again(keyspace, call)?;
     let responder = &mut call.responder;
     let mut export = replica.begin_export(form, &call.client.name).map_err(export_status)?;
@@ -115,7 +116,8 @@ async fn send_log(keyspace: &Keyspace, request: LogRequest, call: &mut Call) -> 
     let failed = |error| log_status(error, is_current);
     let cursor = replica.export_log(request.after.ok_or_else(missing)?, request.until).await;
     let mut cursor = cursor.map_err(failed)?;
-    // The cursor ends at an entry that is applied by now.
+    // The cursor ends at an entry that is applied by now, so this check sees every auth change in
+    // the entries that will be sent.
     access::check_method_again(keyspace, call)?;
     let responder = &mut call.responder;
     loop {
@@ -173,8 +175,9 @@ async fn reserve(
     charge.ok_or_else(Status::canceled)?.ok_or_else(|| status_of(Reason::TooManyRequests))
 }
 
-/// Sends a message of any size. A large one needs a reservation, unless `reserved` covers it: in
-/// the send queue it could fill the memory budget, and the call would be shed at every attempt.
+/// Sends a message of any size. A large one is sent in chunks, from memory that is reserved for it
+/// (`reserved`, if that is enough). Put into the send queue whole, it could fill the memory budget,
+/// and the server would then end the call at every attempt.
 async fn send_any(
     keyspace: &Keyspace,
     responder: &mut Responder,
@@ -192,7 +195,8 @@ async fn send_any(
     charge.set(size);
     let mut source = BufferSource::charged(keyspace, message.encode_to_vec().into(), charge);
     drop(message);
-    // A buffer has no pin that would need the client's name.
+    // The client's name is left empty: only a source that pins a revision needs it, and a buffer
+    // pins none.
     chunked::send(io, responder, "", &mut source).await.map_err(|error| match error {
         SendError::Status(status) => status,
         SendError::Gone => Status::canceled(),

@@ -126,8 +126,9 @@ pub(super) async fn finish(keyspace: &Keyspace, call: &mut Call) -> Unary<Finish
     })
 }
 
-/// Apply does not check who asked for a change, so this member must be current when it does. What
-/// would risk the quorum is refused first, because the barrier may lack one.
+/// Checks the caller's permission after a read barrier, because apply does not check who asked for
+/// a membership change. A change that would risk the quorum is refused before the barrier, which
+/// may itself hang for lack of a quorum.
 async fn authorize(keyspace: &Keyspace, call: &Call, change: &MemberChange) -> Result<(), Status> {
     keyspace.replica.check_member_change(change).map_err(|error| error::status(&error))?;
     read_barrier(keyspace, call).await

@@ -146,7 +146,8 @@ impl Observer<'_> {
         Ok(())
     }
 
-    /// The leader's key, and a header whose revision has that version. Waits if there is no leader.
+    /// The leader's key, and a header with a revision at which the key had that value. If there is
+    /// no leader, it waits for one.
     async fn find_leader(&self) -> Result<Option<(ResponseHeader, KeyValue)>, Status> {
         let mut response = self.store.range(&self.queue).await?;
         let header = response.header.unwrap_or_default();

@@ -27,7 +27,8 @@ const CAPACITY_MIN: usize = 4;
 /// Why the walk through a transaction has ended early.
 enum Stop {
     Invalid(Reason),
-    /// An operation has several requests, which protobuf merges. No encoder writes that.
+    /// One operation has several `request` fields, which protobuf decoding would merge. No normal
+    /// encoder writes that.
     Merged,
 }
 
@@ -163,7 +164,8 @@ mod tests {
         }
     }
 
-    /// The later request of an operation replaces an invalid earlier one.
+    /// If an operation has two `request` fields, decoding replaces the invalid first one with the
+    /// second, so the walk must not reject the transaction.
     #[test]
     fn merged_requests_are_left_to_validation() {
         let limits = Limits::default();

@@ -3,7 +3,8 @@
 //! Gets that need a read barrier wait for it in batches. One that turns out to be denied, large,
 //! slow or cancelled continues in `kv::read_range`, which alone decides on errors.
 //!
-//! - GB1 A batch asks for its barrier only after its last get has joined.
+//! - GB1 A batch asks for its read barrier only after its last get has joined, so the barrier
+//!   begins after all of its gets have arrived.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -31,8 +32,9 @@ pub(super) struct Read {
 pub(super) struct OpenBatch(RefCell<Option<Rc<RefCell<Vec<Read>>>>>);
 
 impl Read {
-    /// Responds to a valid get that may read the local state since `indexed`. Returns the read if
-    /// it needs the general path.
+    /// Responds to a valid get from the local state. `indexed` is the time at which its read
+    /// barrier ended, or its start if it needed none. Returns the read instead if it is denied or
+    /// its response is large, and so needs the general path.
     #[inline]
     pub fn try_respond(self, keyspace: &Keyspace, indexed: MonoTime) -> Option<Read> {
         if access::check(keyspace, &self.call, kv::may_read(&self.request)).is_err() {
@@ -61,7 +63,7 @@ impl Read {
         run(keyspace, "range", kv::read_range(keyspace.clone(), self, barrier));
     }
 
-    /// Has a valid get wait for a read barrier.
+    /// Adds a valid get to the open batch, whose gets share one read barrier.
     pub fn join_batch(self, keyspace: &Rc<Keyspace>) {
         let mut open = keyspace.gets.0.borrow_mut();
         match &*open {
@@ -84,7 +86,8 @@ async fn serve_batch(keyspace: Rc<Keyspace>, batch: Rc<RefCell<Vec<Read>>>) {
     let outcome = poll_fn(|context| {
         let outcome = barrier.as_mut().poll(context);
         if outcome.is_pending() {
-            // Without a quorum the wait takes seconds, and no connection is charged for these.
+            // Cancelled gets leave the batch early. Without a quorum the wait takes seconds, and
+            // their memory is no longer charged to a connection.
             for read in reads.extract_if(.., |it| it.call.responder.poll_closed(context).is_ready())
             {
                 read.run(&keyspace, Some(Err(Status::canceled())));

@@ -26,9 +26,9 @@ use crate::rpc::error::{self, status_of};
 use crate::rpc::timing::Awaited;
 use crate::rpc::{Call, DecodedRequest};
 
-/// Waits until the local state may serve a linearizable read (Raft's ReadIndex). Without a quorum
-/// that takes seconds, and a cancelled call, for which no connection is charged, must not stay.
-/// The caller must be allowed the method in that state too.
+/// Waits until the local state may serve a linearizable read (Raft's ReadIndex), and then checks
+/// again that the caller may call the method. Without a quorum the wait takes seconds, so it ends
+/// as soon as the call is cancelled: a cancelled call is no longer charged to a connection.
 pub(super) async fn read_barrier(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
     let _wait = keyspace.time_wait(&call.responder, Awaited::ReadIndex);
     let barrier = until_client_gone(call, keyspace.replica.read_barrier()).await?;
@@ -36,8 +36,8 @@ pub(super) async fn read_barrier(keyspace: &Keyspace, call: &Call) -> Result<(),
     access::check_method_again(keyspace, call)
 }
 
-/// Like [`read_barrier`], for an answer that etcd gives without one. It waits only on a leader
-/// whose followers may be ahead of it.
+/// Like [`read_barrier`], for a request that etcd answers without a read barrier. It waits only on
+/// a leader whose followers may have applied entries before it has.
 pub(super) async fn leader_barrier(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
     let _wait = keyspace.time_wait(&call.responder, Awaited::ReadIndex);
     let barrier = until_client_gone(call, replica::leader_barrier(&keyspace.replica)).await?;
@@ -50,8 +50,8 @@ pub(super) fn may_read(range: &RangeRequest) -> impl Fn(&State, &Principal) -> R
     |state, caller| state.authorize_read(caller, &range.key, &range.range_end)
 }
 
-/// Waits for the read barrier, unless the read is serializable or `barrier` is its outcome. Then
-/// checks the caller's permission.
+/// Waits for the read barrier, unless the read is serializable or the barrier is over and `barrier`
+/// holds its outcome. Then checks the caller's permission.
 async fn begin_read(
     keyspace: &Keyspace,
     call: &Call,
@@ -60,7 +60,8 @@ async fn begin_read(
 ) -> Result<(), Status> {
     match barrier {
         Some(outcome) => outcome?,
-        // A follower may have shown this revision to the client.
+        // The client may have seen this revision on a follower, which can apply an entry before the
+        // leader does. A leader therefore catches up first.
         None if range.serializable && range.revision > keyspace.revision().0 => {
             Box::pin(leader_barrier(keyspace, call)).await?;
         }
@@ -118,8 +119,10 @@ pub(super) async fn read_txn(
     }
 }
 
-/// Whether a serializable transaction asks only for revisions that this member has. A comparison
-/// cannot be marked as serializable, and clients use one to check that they still own a lock.
+/// Whether a serializable transaction may be answered from a state that could be stale: it must
+/// have no comparison, and name no revision that this member lacks. Comparisons are excluded
+/// because they cannot be marked as serializable, and clients use them to check that they still own
+/// a lock.
 fn accepts_older_state(keyspace: &Keyspace, txn: &TxnRequest) -> bool {
     let is_ahead = |op: &RequestOp| match &op.request {
         Some(Request::RequestRange(range)) => range.revision > keyspace.revision().0,
@@ -239,7 +242,7 @@ pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
     };
     let mut charge = keyspace.charge(0);
     if call.responder.is_relayed() {
-        // Otherwise each message would wait for the credit of the one before it.
+        // With a short queue, each message would wait for the relay's credit for the one before.
         call.responder.set_queue_limit(LIST_QUEUE_BYTES);
     }
     loop {

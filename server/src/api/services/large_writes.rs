@@ -1,10 +1,11 @@
-//! Lets small writes pass the large ones of other connections.
+//! Lets small writes overtake the large writes of other connections.
 //!
-//! The log is a queue, so a write waits for the disk, the network and the apply of all before it.
-//! While there are small writes, only a window of large ones may therefore be proposed and not yet
-//! applied. The others wait in the `backlog`. The window grows with their wait, so that neither a
-//! slow disk nor a distant quorum starves them. It opens when a small write follows one on the same
-//! connection.
+//! The log is a queue, so a write waits for the disk, the network and the apply of all writes
+//! before it. While small writes are arriving, only a limited number of bytes of large writes (the
+//! *window*) may therefore be proposed and not yet applied. Further large writes wait in the
+//! `backlog`. The window grows with their waiting time, so that neither a slow disk nor a distant
+//! quorum starves them. The limit is lifted when a small write arrives behind a waiting write of
+//! its own connection, which it must not overtake.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use ringbolt_io::MonoTime;
 
 use crate::limits::{LARGE_WRITE_BYTES, LARGE_WRITE_WINDOWS, SMALL_WRITE_RECENT};
 
-/// What the window knows of a write.
+/// What the window needs to know about a write: its connection and its size.
 #[derive(Clone, Copy)]
 pub(super) struct Demand {
     pub(super) connection: usize,
@@ -26,17 +27,18 @@ impl Demand {
     }
 }
 
-/// Decides which write goes next.
+/// Limits the bytes of large writes in flight, and queues the writes that have to wait.
 pub(super) struct Window<T> {
     /// The size of the large writes that have passed and not completed.
     pub(super) used_bytes: u64,
-    /// Oldest first, each with the time of its arrival.
+    /// The waiting writes, oldest first, each with the time of its arrival.
     pub(super) waiting: VecDeque<(Demand, MonoTime, T)>,
-    /// Their number by connection.
+    /// The number of waiting writes of each connection.
     connections: BTreeMap<usize, usize>,
     /// Whether a small write has passed since the last large one arrived.
     has_small: bool,
-    /// From this time on, large writes have no small ones to wait for.
+    /// The window applies only until this time. Afterwards no small write is recent, so large
+    /// writes need not wait.
     narrow_until: MonoTime,
 }
 
@@ -55,7 +57,8 @@ impl<T> Window<T> {
             let passes = !self.connections.contains_key(&write.connection);
             self.has_small = passes;
             if !passes {
-                // Holding the large writes would now hold this one too.
+                // This small write must queue behind the large ones of its connection, so holding
+                // them back would delay it too. Lift the limit.
                 self.narrow_until = MonoTime::default();
             }
             return passes;
@@ -144,7 +147,8 @@ mod tests {
         assert_eq!(offer(&[(1, LARGE), (2, LARGE), (3, LARGE)]).1, [0, 1, 2]);
     }
 
-    /// Nothing completes, as on a slow disk.
+    /// No write completes, as on a slow disk. The waiting large writes are still all released in
+    /// the end, because the window grows.
     #[test]
     fn the_window_grows_with_the_wait() {
         let (mut window, _) = offer(&[&[(1, 9)][..], &[(2, LARGE); 40]].concat());

@@ -46,7 +46,7 @@ pub(super) fn prepare_grant(
     Ok(())
 }
 
-/// What a keep-alive stream has waited for.
+/// The event that woke a keep-alive stream.
 enum Wake {
     /// The oldest renewal has ended. Its response lacks only the TTL.
     Renewed(LeaseKeepAliveResponse, Result<i64, Error>),
@@ -121,7 +121,8 @@ async fn authorize(
     let rule = |state: &State, caller: &Principal| {
         state.authorize_leases(caller, kind, ids.iter().copied())
     };
-    // A write in progress may have detached the very key that the caller has no access to.
+    // A write that is only partly applied may have detached the very key that the caller has no
+    // access to. In that case, wait for the write to finish, and check again.
     let is_unsettled = || ids.iter().any(|id| keyspace.replica.state().leases.is_unsettled(*id));
     loop {
         let caller = access::check_call(keyspace, call, rule).await?;
@@ -133,7 +134,8 @@ async fn authorize(
     }
 }
 
-/// Checks in slices that the caller may read the keys of each lease that exists now.
+/// Checks that the caller may read the keys of every lease that exists now, and yields between
+/// slices of that work.
 async fn authorize_list(keyspace: &Keyspace, call: &Call) -> Result<(), Status> {
     let mut ids = keyspace.replica.lease_list();
     loop {
@@ -191,7 +193,8 @@ pub(super) async fn leases(keyspace: Rc<Keyspace>, mut call: Call) {
     let result = async {
         let _: LeaseLeasesRequest = decode_request(&mut call)?;
         super::kv::leader_barrier(&keyspace, &call).await?;
-        // No list is too long to be served: it is the only way to find leases that fill the memory.
+        // This waits for memory, but never refuses a list as too large, because listing is the only
+        // way to find the leases that fill the memory.
         let bytes = keyspace.replica.state().leases.len() * LISTED_LEASE_BYTES;
         let room = keyspace.share.reserve(&keyspace.io, Need::Result, bytes);
         let room = until_client_gone(&call, room).await?;

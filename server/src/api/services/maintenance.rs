@@ -77,7 +77,8 @@ pub(super) async fn move_leader(keyspace: &Keyspace, call: &mut Call) -> Unary<M
 }
 
 /// `Maintenance/Defragment`: there is no file to defragment. The call waits until compacted history
-/// has been removed, also from the bases of shared values. The response has no header.
+/// has been freed, including old values that are kept only because newer ones are stored as
+/// differences from them. The response has no header.
 pub(super) async fn defragment(keyspace: &Keyspace, call: &mut Call) -> Unary<DefragmentResponse> {
     let _: DefragmentRequest = decode_request(call)?;
     let done = until_client_gone(call, keyspace.replica.defragment_durably()).await?;

@@ -84,7 +84,7 @@ pub struct Keyspace {
     pub share: Rc<BudgetShare>,
     /// Each running `HashKV` holds a clone, so the reference count limits their number.
     hashes_running: Rc<()>,
-    /// The ticket of the last lease id that this member generated.
+    /// The sequence number in the last lease id that this member generated.
     lease_ticket: Cell<u64>,
     /// The calls that wait for the result of a proposal.
     completions: Rc<CompletionQueue<PendingWrite, TimedResult>>,
@@ -96,13 +96,13 @@ pub struct Keyspace {
     leader_streams: LeaderStreams,
     /// The clients that have a watch stream.
     watch_clients: watch::WatchClients,
-    /// The header that the streams of a fan-out share.
+    /// The encoded response header, cached for the many watch streams that send the same revision.
     watch_header: RefCell<watch::PrefixCache>,
     /// The calls that wait for a lock or on an election.
     waiters: waiters::Registry,
     gets: gets::OpenBatch,
     authenticator: Authenticator,
-    /// The viewers of the Activity service.
+    /// Counts calls by prefix and client while an `Activity/Top` call is open.
     activity: Rc<activity::Activity>,
     prefix_limits: prefix_limits::PrefixLimits,
 }
@@ -206,7 +206,8 @@ impl Keyspace {
 
     /// Times a wait of a call for the cluster, until the result is dropped.
     fn time_wait<'a>(&'a self, responder: &'a Responder, awaited: Awaited) -> Option<Wait<'a>> {
-        // A sole voter has its read index at once, and its reads must not pay for the clock.
+        // A sole voter has its read index at once, so skip the timing: its reads should not pay for
+        // reading the clock.
         let is_instant = matches!(awaited, Awaited::ReadIndex) && self.replica.can_read_locally();
         (!is_instant).then(|| Wait::begin(responder.marks(), &self.io, awaited))
     }
@@ -243,7 +244,7 @@ impl Keyspace {
         loop {
             let (id, ticket) = choose_id(member, self.io.wall(), self.lease_ticket.get());
             self.lease_ticket.set(ticket);
-            // If the clock was set back, an earlier run may have used this id.
+            // If the clock was set back, this member may have used the same id before its restart.
             if self.replica.state().leases.get(id).is_none() {
                 return id;
             }

@@ -1,6 +1,6 @@
 //! The part of a KV call that needs no state, which the connection's shard runs for the home shard.
 //!
-//! It never rejects a call. A request that fails here crosses as bytes, so the home shard alone
+//! It never rejects a call. A request that fails here is relayed as bytes, so the home shard alone
 //! decides on errors and on their order.
 
 use bytes::Bytes;
@@ -31,7 +31,8 @@ pub fn predecode(method: &Method, request: &Bytes, limits: &Limits) -> Option<De
         }
         _ => return None,
     };
-    // The call is charged for its encoded request, which can be a sixtieth of the decoded one.
+    // The call is charged only for its encoded request, and the decoded form can be 60 times as
+    // large. Such a transaction is therefore relayed as bytes.
     if let Command::Txn(txn) = &command
         && cost::decoded_cost(txn) > RELAY_DECODED_BYTES_MAX.max(request.len())
     {
@@ -50,8 +51,8 @@ mod tests {
 
     use super::*;
 
-    /// Kubernetes' update crosses decoded. A request that is invalid, malformed or much larger when
-    /// decoded does not.
+    /// Kubernetes' update is decoded before it is relayed to the home shard. A request that is
+    /// invalid, malformed or much larger when decoded is not.
     #[test]
     fn only_valid_and_compact_requests_are_decoded() {
         let decodes = |request: Vec<u8>| {

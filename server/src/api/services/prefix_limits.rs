@@ -44,9 +44,10 @@ pub type LimitSource = Arc<Reloadable<Vec<PrefixLimit>>>;
 /// The limits of one keyspace.
 #[derive(Default)]
 pub(super) struct PrefixLimits {
-    /// With the generation that `entries` are of.
+    /// The reloadable limits, and the reload count of the version from which `entries` were built.
     source: RefCell<Option<(LimitSource, Option<u64>)>>,
-    /// In the order of the store's tallies.
+    /// One entry for each limit, in the order of the store's usage counters for the prefixes
+    /// (`Mvcc::tallies`).
     entries: RefCell<Vec<Rc<Entry>>>,
 }
 
@@ -54,9 +55,10 @@ pub(super) struct PrefixLimits {
 struct Entry {
     prefix: Bytes,
     maxima: Cell<[Option<u64>; RESOURCES.len()]>,
-    /// What admitted writes may yet add.
+    /// The keys and bytes that writes which are admitted but not yet complete may still add.
     pending: Cell<Amounts>,
-    /// The writes of the last second, in billionths, and when that was calculated.
+    /// The level of the leaky bucket that limits the write rate, in billionths of a write, and when
+    /// it was last updated.
     recent: Cell<(u128, MonoTime)>,
     writes: Cell<u64>,
     refused: Cell<[u64; RESOURCES.len()]>,
@@ -64,7 +66,8 @@ struct Entry {
     is_reviewed: Cell<bool>,
 }
 
-/// What an admitted write may add below its limits. It counts until this is dropped.
+/// What one admitted write may add to each limited prefix. It counts as pending until this is
+/// dropped.
 #[derive(Default)]
 pub(super) struct LimitReservation(Vec<(Rc<Entry>, Amounts)>);
 
@@ -77,7 +80,8 @@ impl Drop for LimitReservation {
 }
 
 impl Keyspace {
-    /// Applies those of these limits that name this keyspace, also after they are reloaded.
+    /// Enforces those limits of `source` that name this keyspace, and follows later reloads of
+    /// `source`.
     pub fn set_limits(self: &Rc<Self>, source: LimitSource) {
         *self.prefix_limits.source.borrow_mut() = Some((source, None));
         refresh(self);
@@ -134,7 +138,8 @@ pub(super) fn admit(
     }
 }
 
-/// Takes over reloaded limits. A store that a snapshot has replaced needs its tallies again.
+/// Rebuilds the entries if the limits were reloaded, or if a snapshot has replaced the store, which
+/// then lacks its usage counters for the prefixes.
 #[inline]
 fn refresh(keyspace: &Rc<Keyspace>) {
     let PrefixLimits { source, entries } = &keyspace.prefix_limits;
@@ -186,7 +191,8 @@ fn check(
         let used = sum([tally.keys, tally.bytes, tally.history_bytes()], entry.pending.get());
         let is_over = |&at: &usize| match entry.maxima.get()[at] {
             None => false,
-            // Without the write's own part, so that any write passes after a compaction.
+            // The history that this write would add is not counted, so that a write of any size
+            // passes once a compaction has freed the history.
             Some(most) if at == HISTORY => {
                 below().any(|put| is_history_full(mvcc, &put.key, used[at], most))
             }
@@ -217,8 +223,10 @@ fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut SmallVec<[&'a PutRequest; 2]
     }
 }
 
-/// What a put counts for. Kubernetes deletes an object by first updating it, so an update that
-/// grows a value only a little adds no bytes. A put in flight may replace another one like it.
+/// The keys, bytes and history that a put adds. Kubernetes deletes an object by first updating it,
+/// so an update that grows a value only a little counts as adding no bytes. The history counts the
+/// larger of the old and the new value, because the put may in fact replace a similar put that is
+/// still in flight.
 fn growth(mvcc: &Mvcc, put: &PutRequest) -> Amounts {
     let Some(current) = mvcc.version(&put.key, mvcc.revision()) else {
         return [1, (put.key.len() + put.value.len()) as u64, put.value.len() as u64];
@@ -228,8 +236,9 @@ fn growth(mvcc: &Mvcc, put: &PutRequest) -> Amounts {
     [0, if grown < LIMIT_FREE_GROWTH_BYTES { 0 } else { grown as u64 }, replaced]
 }
 
-/// Whether a history of `bytes` forbids a put of `key`. Keys outside an update loop get some more,
-/// so that Kubernetes can still update and delete the other objects.
+/// Whether a history of `bytes` forbids a put of `key`, given the limit `most`. Keys that are not
+/// being rewritten in a loop may exceed the limit a little, so that Kubernetes can still update and
+/// delete the other objects.
 fn is_history_full(mvcc: &Mvcc, key: &[u8], bytes: u64, most: u64) -> bool {
     bytes > most
         && (bytes - most > most / LIMIT_HISTORY_GRACE_DIVISOR
@@ -242,7 +251,8 @@ impl Entry {
             return;
         }
         let has_matched = tally.keys > 0 || tally.history_bytes() > 0 || self.writes.get() > 0;
-        // A limit of 0 is meant to keep its prefix empty.
+        // A limit of 0 is meant to keep its prefix empty, so it is no mistake if it matches
+        // nothing.
         if !has_matched && !self.maxima.get().contains(&Some(0)) {
             let prefix = String::from_utf8_lossy(&self.prefix);
             let text = "a --limit matches no key so far; if it should, correct its prefix, or \
@@ -251,7 +261,8 @@ impl Entry {
         }
     }
 
-    /// A leaky bucket that holds the writes of one second.
+    /// Whether another write would exceed the rate limit. The limit is a leaky bucket that holds
+    /// the writes of one second.
     fn is_too_fast(&self, now: MonoTime) -> bool {
         let Some(rate) = self.maxima.get()[WRITES].map(u128::from) else {
             self.recent.set((0, now));

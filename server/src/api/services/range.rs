@@ -30,7 +30,7 @@ pub(super) struct RangeResult {
     pub response: RangeResponse,
     /// The key-values of a range in key order, which are encoded during the scan.
     pub list: Option<EncodedList>,
-    /// The values that `response` lacks.
+    /// The values that were left out of `response`, to be filled in when it is sent.
     deferred: Deferred,
     charge: Charge,
     /// Keeps the versions in `response.kvs` in the store.
@@ -60,8 +60,9 @@ pub(super) async fn reserve_sorted(
     access::check(keyspace, call, kv::may_read(range)).map(|_| charge)
 }
 
-/// Whether a range in key order must take turns with the others. Each holds only a few chunks, but
-/// a thousand at once would exceed a small budget many times.
+/// Whether a large range in key order must first wait for memory, because the budget is under
+/// pressure. Each such range holds only a few chunks, but a thousand at once would exceed a small
+/// budget many times.
 #[inline]
 pub(super) fn needs_turn(keyspace: &Keyspace, range: &RangeRequest) -> bool {
     !range.range_end.is_empty()
@@ -69,7 +70,8 @@ pub(super) fn needs_turn(keyspace: &Keyspace, range: &RangeRequest) -> bool {
         && is_large_list(&keyspace.replica.state(), range)
 }
 
-/// Waits for such a turn, which lasts until the charge is dropped.
+/// Waits for the memory of the few chunks that such a range holds (see [`needs_turn`]). The memory
+/// is reserved until the charge is dropped.
 pub(super) async fn await_turn(
     keyspace: &Keyspace,
     call: &Call,

@@ -5,7 +5,8 @@
 //! values. So while unsent responses fill the budget, it waits here instead of being copied. A
 //! short list of leases, or of a lease's keys, waits here too.
 //!
-//! - RQ1 A response begins to wait only at a pressure that shedding would end within a second.
+//! - RQ1 Responses begin to wait only at a memory pressure so high that shedding (ending the calls
+//!   of the largest holders) would relieve it within a second.
 //! - RQ2 Connections take turns, and each may send `RESPONSE_ALLOWANCE_BYTES` per interval however
 //!   full the budget is. So a client that does not read holds up only its own responses. All
 //!   clients of the JSON gateway count as one connection.
@@ -27,7 +28,8 @@ use crate::limits::{
 use crate::rpc::error::status_of;
 use crate::rpc::{Call, GATEWAY_FIELD};
 
-/// The waiting responses of one keyspace. A task serves them while any connection has a line.
+/// The waiting responses of one keyspace, in one queue (a *line*) for each connection. A task
+/// serves them while any line exists.
 #[derive(Default)]
 pub(super) struct ResponseQueue {
     /// By the address of the connection's `ClientInfo`, and 0 for the gateway.

@@ -1,6 +1,6 @@
 //! The rules that depend on this member's Raft role: a learner serves few methods, and a call with
-//! the metadata `hasleader` fails instead of waiting for a leader. A follower that has unloaded its
-//! keys for a snapshot makes calls wait.
+//! the metadata `hasleader` fails instead of waiting for a leader. A follower that has freed its
+//! keys, to make room for the leader's snapshot, makes calls wait.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -31,13 +31,15 @@ pub(super) fn rejection(replica: &Replica, call: &Call) -> Option<Status> {
             | Name::ActivityTop
     );
     if replica.status().is_directory_gone {
-        // Each handler that needs the log refuses by itself, and a login must get through.
+        // Without its data directory, the member lets calls through: each handler that needs the
+        // log refuses by itself, and a login must still work.
         return call.metadata.requires_leader().then(|| status_of(Reason::DirectoryGone));
     }
     if replica.is_learner() && !suits_learner {
         return Some(not_for_learner());
     }
-    // Clients resume the dead leader's streams during a failover, and give them up at this error.
+    // During a failover, calls are not rejected for lack of a leader. Clients are then resuming the
+    // streams that they had on the dead leader, and would give them up at this error.
     let lacks_leader = call.metadata.requires_leader() && !replica.has_leader();
     (lacks_leader && !replica.status().is_failing_over).then(|| status_of(Reason::NoLeader))
 }

@@ -92,7 +92,8 @@ fn warn_of_missing_writes(replica: &Replica) {
     let (status, config) = (replica.status(), replica.config());
     let unapplied = status.last.saturating_sub(status.applied);
     let mut advice = "save another one from a member that has a quorum".to_owned();
-    // A stop would lose the only copy of a store that has no files.
+    // The advice involves stopping the member, so it is left out if the store has no files: a stop
+    // would lose the only copy.
     if unapplied > 0 && config.mode != Mode::Memory && !status.is_directory_gone {
         advice += &format!(
             ". If the other members are lost, the unapplied entries in this member's log may have \

@@ -54,7 +54,8 @@ const NO_MEMORY: &str = "ringbolt: memory budget of the server is used up";
 /// The watch id of responses that belong to no watcher.
 const NO_WATCH_ID: i64 = -1;
 
-/// `Watch/Watch`. As an `async fn`, its future would keep room for the arguments as well.
+/// `Watch/Watch`. This is not an `async fn`, because its future would then also reserve space for
+/// the arguments, in every stream.
 pub(super) fn watch(keyspace: Rc<Keyspace>, call: Call) -> impl Future<Output = ()> {
     let registration = role::end_without_leader(&keyspace, &call);
     let holding = Holding::new(&keyspace, &call);
@@ -154,7 +155,8 @@ struct WatchStream {
     tick_timer: Sleep,
 }
 
-/// The result of a pull that ends a bundle and is handled on its own.
+/// What the hub returned for a watcher, if that cannot be added to the bundle of small responses
+/// and is handled on its own.
 enum Standalone {
     Nothing,
     Events(Revision, Rc<Batch>),
@@ -190,7 +192,8 @@ impl WatchStream {
                     if requests.must_yield() {
                         self.keyspace.io.yield_background().await;
                     }
-                    // One read may bring thousands of requests.
+                    // One read from the socket may bring thousands of requests, so yield now and
+                    // then.
                     self.requests_count += 1;
                     if self.requests_count.is_multiple_of(WATCH_REQUESTS_PER_STEP) {
                         self.keyspace.io.defer().await;
@@ -232,7 +235,7 @@ impl WatchStream {
         if !self.dirty.has_dirty() || self.responder.is_closed() {
             return None;
         }
-        // `wait` polls again, with the task's waker.
+        // A no-op waker is enough here, because `wait` polls again with the task's waker.
         if self.recheck.poll_caught_up(&mut Context::from_waker(Waker::noop())).is_ready() {
             return Some(Wake::CaughtUp);
         }
@@ -246,14 +249,17 @@ impl WatchStream {
     /// not starved by the events of the watcher that it cancels.
     async fn wait(&mut self, requests: &mut Requests, half_closed: bool) -> Wake {
         self.deliveries_count = 0;
-        // Progress is outstanding here only while publishing lags behind the store.
+        // A progress notification can still be outstanding here only because publishing to watchers
+        // lags behind the store, so retry after a short sleep.
         let is_outstanding = self.progress_requested.is_some() || self.watchers.is_cache_waiting();
         let mut retry =
             is_outstanding.then(|| self.keyspace.io.sleep(WATCH_PROGRESS_RETRY_INTERVAL));
         let (dirty, recheck) = (&self.dirty, &mut self.recheck);
         std::future::poll_fn(|context| {
             let is_registered = self.responder.is_awaited_by(context.waker());
-            // The first poll has another waker than the later ones, so all register together.
+            // The task's first poll uses a different waker than the later ones. So the timer and
+            // the requests are polled again, to register the waker, whenever the responder does not
+            // have the current one.
             let is_due = !(is_registered && self.tick_timer.is_armed())
                 && Pin::new(&mut self.tick_timer).poll(context).is_ready();
             if !is_registered {
@@ -271,7 +277,8 @@ impl WatchStream {
                 return Poll::Ready(Wake::Dirty);
             }
             if dirty.notify.poll_notified(context).is_ready() {
-                // The notification may be stale. If no watcher is dirty, register again.
+                // The notification may be stale. If no watcher has anything to send (is *dirty*),
+                // register for the next notification.
                 if dirty.has_dirty() {
                     return Poll::Ready(Wake::Dirty);
                 }
@@ -303,8 +310,9 @@ impl WatchStream {
         }
     }
 
-    /// `create` keeps its message of `size` bytes alive, for which the connection is no longer
-    /// charged. So it is charged here, and dropped before the stream waits for its client.
+    /// Handles a create request. `create` keeps its encoded message of `size` bytes alive, for
+    /// which the connection is no longer charged. So it is charged here, and dropped before the
+    /// stream waits for its client.
     async fn create(&mut self, create: WatchCreateRequest, size: usize) -> Result<(), SendError> {
         let charge = self.keyspace.charge(size + size_of_val(&create.filters[..]));
         let authorized = self.authorize(&create).await;
@@ -337,7 +345,8 @@ impl WatchStream {
         };
         let compacted = self.keyspace.replica.state().mvcc.compacted();
         if start.is_some_and(|start| start < compacted) {
-            // The group's buffer may still hold these events, but a compacted start is an error.
+            // A start at a compacted revision is an error, even if the buffer that the watchers of
+            // this range share still holds those events.
             drop(spec);
             self.send(&created).await?;
             return self.send_compacted(id, compacted).await;
@@ -420,9 +429,11 @@ impl WatchStream {
         self.send(&canceled).await
     }
 
-    /// Waits until the stream may send, and returns whether it is part of a wide fan-out.
+    /// Waits until the stream may send. Returns whether it is part of a wide fan-out, in which one
+    /// write has woken so many watchers that their streams run after other requests.
     async fn wait_for_capacity(&mut self) -> Result<bool, SendError> {
-        // A stream is refilled once per turn, and a few watchers must keep pace with all writers.
+        // A stream's queue is refilled only once per turn of the executor. With few watchers, it
+        // must therefore be long enough to keep pace with all writers.
         let is_wide = self.dirty.is_wide();
         self.responder.set_queue_limit(if is_wide {
             STREAM_QUEUE_BYTES_MAX
@@ -433,7 +444,7 @@ impl WatchStream {
             self.responder.ready().await?;
             self.deliveries_count = 0;
         }
-        // A few deliveries in a row share one write.
+        // Yield only after several deliveries, so that they share one socket write.
         if self.dirty.is_wide() && self.deliveries_count.is_multiple_of(WATCH_DELIVERIES_PER_STEP) {
             self.keyspace.io.defer().await;
         }
@@ -446,7 +457,8 @@ impl WatchStream {
         Ok(is_wide)
     }
 
-    /// Pulls and sends the events of the watchers that have been dirty the longest.
+    /// Fetches and sends the events of the watchers that have had unsent events (been *dirty*) for
+    /// the longest time.
     async fn deliver(&mut self) -> Result<(), SendError> {
         // Wait for capacity first: events pulled earlier would be held without being charged.
         let is_wide = self.wait_for_capacity().await?;
@@ -454,7 +466,8 @@ impl WatchStream {
             self.check_again().await?;
         }
         if !self.keyspace.replica.state().is_loaded() {
-            // The client resumes on a new stream, which waits for the keys.
+            // This follower has freed its keys to make room for a snapshot. The client resumes on a
+            // new stream, which waits until the keys are back.
             return Err(SendError::Status(status_of(Reason::Timeout)));
         }
         let standalone = self.fill_bundle();
@@ -469,7 +482,8 @@ impl WatchStream {
                 self.send_events(key, header, &batch).await?;
             }
             Some((key, Standalone::Streamed(header, events, total))) => {
-                // These chunks are copies, which each stalled stream would hold for itself.
+                // These chunks are copies, which each stalled stream would hold for itself, so the
+                // queue is kept short.
                 if !is_wide {
                     self.responder.set_queue_limit(WATCH_NARROW_RESPONSE_BYTES);
                 }
@@ -481,7 +495,9 @@ impl WatchStream {
             }
         }
         if has_read_history {
-            // A background task would get one pull per turn, and never catch up under load.
+            // Let other requests run after a read of history. This defers instead of yielding to
+            // the background, where the stream would get one batch of events per turn of the
+            // executor, and never catch up under load.
             self.keyspace.io.defer().await;
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! The write path: put, delete, txn, compact, lease grant and revoke, and alarm.
 //!
-//! Every [`Write`] passes the gates that [`advance`] lists, and is submitted to the replica. The
-//! call then waits in the keyspace's completion queue, not in a task of its own. One task per
-//! keyspace calls [`complete`] for each result, in the order of the Raft log.
+//! Every [`Write`] passes a series of checks (*gates*) in [`advance`], and is submitted to the
+//! replica. The call then waits in the keyspace's completion queue, not in a task of its own. One
+//! task per keyspace calls [`complete`] for each result, in the order of the Raft log.
 //!
 //! docs/ARCHITECTURE.md has the limit of each wait.
 
@@ -63,8 +63,9 @@ impl Write {
         Ok(())
     }
 
-    /// Fails at an alarm or a full quota that another member may have cleared already. The replica
-    /// would refuse the write at once, and raise the alarm again.
+    /// On a member that may lag, fails if the local state has an alarm or a full quota, so that the
+    /// caller can catch up first: another member may have cleared the condition already. The
+    /// replica would refuse the write at once, and raise the alarm again.
     #[inline]
     fn check_state(&self, keyspace: &Keyspace) -> Result<(), Status> {
         if !access::may_lag(keyspace) {
@@ -81,14 +82,14 @@ impl Write {
         matches!(&self.command, Command::Txn(txn) if validate::is_read_only(txn))
     }
 
-    /// Ends the call, and gives back what the write has taken at the gates.
+    /// Ends the call, and releases what the write has reserved on its way through [`advance`].
     pub(super) fn reject(self, status: Status) {
         self.pending.call.responder.finish(status);
     }
 }
 
-/// Notes that a write is about to wait at a gate, so that its time counts as `queue` even if the
-/// call ends there.
+/// Records that a write is about to wait in [`advance`], so that its time counts as the stage
+/// `queue` even if the call ends there.
 pub(super) fn mark_queued(call: &Call) {
     call.responder.mark(Marks::Write(WriteTimes::QUEUED));
 }
@@ -101,7 +102,7 @@ pub(super) struct PendingWrite {
     pub(super) slot: Option<Slot>,
 }
 
-/// Where a write enters [`advance`], in the order of that function.
+/// The checks of [`advance`], in their order. A write names the one at which it starts or resumes.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum Gate {
     Validity,
@@ -127,7 +128,8 @@ pub(super) struct LargeResponse {
     charge: Charge,
     /// The oldest revision that the request names explicitly.
     oldest: Option<Revision>,
-    /// Keeps what a delete of a range must return. A compaction can follow it in the same turn.
+    /// Protects the keys that a range delete must return from compaction, which may be applied
+    /// right after the delete, before the response is built.
     held: Option<Pin>,
 }
 
@@ -145,14 +147,14 @@ impl ResponsePlan {
     }
 }
 
-/// How a response of type `M` is passed on.
+/// The conversions that are needed to send a response of type `M`.
 struct Forms<M> {
     header: Option<ResponseHeader>,
-    /// In chunks, if it is large.
+    /// Splits a large response into chunks.
     split: fn(M, &mut Deferred) -> ChunkEncoder,
-    /// Builds its deferred values, if it is small.
+    /// Fills in the values that were left out of a small response.
     complete: fn(&mut Deferred, &mut M, &Mvcc),
-    /// As a struct, if it is small.
+    /// Wraps a small response, so that it can cross shards as a struct.
     wrap: fn(M) -> DecodedResponse,
 }
 
@@ -160,7 +162,7 @@ struct Forms<M> {
 enum Hindrance {
     /// The call ends for this reason.
     Invalid(Reason),
-    /// The call waits for this many bytes for its response.
+    /// The call has to wait until this many bytes can be reserved for its response.
     NoMemory(usize),
 }
 
@@ -214,7 +216,8 @@ fn decode_with_reservation(keyspace: &Rc<Keyspace>, call: Call, txn: Sanitized) 
     mark_queued(&call);
     run(keyspace, "decode", async move {
         let reserved = until_client_gone(&call, owned.reserve(bytes)).await.flatten();
-        // The reservation ends with this step. `Gate::Memory` makes the one that lasts.
+        // This reservation covers only the decoding. `Gate::Memory` makes the one that lasts until
+        // the response.
         match reserved.and_then(|_reservation| decode(txn, call.method.mode)) {
             Ok(txn) => begin(&owned, call, Command::Txn(txn), Gate::Validity),
             Err(status) => call.responder.finish(status),
@@ -222,8 +225,8 @@ fn decode_with_reservation(keyspace: &Rc<Keyspace>, call: Call, txn: Sanitized) 
     });
 }
 
-/// Takes a write through the gates, beginning at `from`. Each passes it, rejects it or makes it
-/// wait. A write that has waited enters again at the next gate.
+/// Takes a write through the checks (gates), beginning at `from`. Each lets it pass, rejects it or
+/// makes it wait. A write that has waited resumes at the next gate.
 pub(super) fn advance(keyspace: &Rc<Keyspace>, mut write: Write, from: Gate) {
     if from <= Gate::Validity
         && let Err(reason) = validate::request(&write.command, &keyspace.settings.limits)
@@ -265,16 +268,19 @@ fn reject_invalid(keyspace: &Keyspace, mut write: Write, reason: Reason) {
     let reason = match write.authorize(keyspace) {
         // etcd validates a request before it checks the permissions.
         Err(_) => reason,
-        // It checks the quota first, so `NoSpace` takes precedence for commands that add data.
+        // etcd checks the quota even earlier, so `NoSpace` takes precedence for commands that add
+        // data.
         Ok(()) => keyspace.replica.rejection_reason(&write.command, reason),
     };
     write.reject(error::status_of(reason));
 }
 
-/// Ends a call that this member's state denies, unless catching up may still allow it.
+/// Handles a write that this member's state denies. If the member may lag, it catches up and checks
+/// the write again. Otherwise the call ends with `denial`.
 #[cold]
 fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
-    // A stranger's command waits encoded and charged. Decoded, it can be sixty times as large.
+    // The caller may be unauthenticated, so its command waits in encoded form and is charged to the
+    // budget. Decoded, it can be sixty times as large.
     let encoded = access::may_lag(keyspace).then(|| write.command.encode());
     let Some(encoded) = encoded.filter(|it| keyspace.share.has_capacity(it.len())) else {
         return write.reject(denial);
@@ -286,7 +292,8 @@ fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
         let waiting = owned.charge(encoded.len());
         let waited = until_client_gone(&call, async {
             let replica = &owned.replica;
-            // A compaction has made room only once its history is removed.
+            // If a compaction has cleared the NOSPACE alarm, the space is free only once the old
+            // history is removed.
             if access::catch_up(&owned, &call.responder).await
                 && was_full
                 && !replica.state().alarms.no_space()
@@ -304,7 +311,8 @@ fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
     });
 }
 
-/// Waits until `cost` bytes can be charged for the response. The command waits encoded here too.
+/// Waits until `cost` bytes can be charged for the response. As in `wait_to_catch_up`, the command
+/// waits in encoded form, which is smaller.
 #[cold]
 fn wait_for_memory(keyspace: &Rc<Keyspace>, write: Write, cost: usize) {
     let (owned, call, encoded) = (keyspace.clone(), write.pending.call, write.command.encode());
@@ -426,7 +434,7 @@ pub(super) fn complete(
 
 async fn respond_after_removal(keyspace: Rc<Keyspace>, call: Call, (result, times): TimedResult) {
     let removed = until_client_gone(&call, keyspace.replica.history_removed()).await;
-    // The removal belongs to the stage `apply`.
+    // The time of the removal counts towards the latency stage `apply`.
     call.responder.mark(Marks::Write(WriteTimes { published: keyspace.io.now(), ..times }));
     match removed {
         Ok(()) => respond_with_result(&keyspace, call, result, None),

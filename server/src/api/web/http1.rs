@@ -118,7 +118,8 @@ pub(super) struct Reader<'a> {
     client: &'a HttpClient,
     /// Bytes that are received but not parsed yet.
     received: Vec<u8>,
-    /// Outlives the futures that wait for it, because dropping a read may lose its bytes.
+    /// The read in flight. It is kept here so that it outlives the futures that wait for it,
+    /// because dropping a read may lose its bytes.
     read: Option<PendingRead>,
     /// The unread part of the current request's body.
     body: Body,
@@ -199,7 +200,8 @@ impl<'a> Reader<'a> {
 
     async fn fill_within(&mut self, limit: std::time::Duration) -> Result<(), End> {
         if self.client.share.pressure() == Pressure::Exhausted {
-            // Only a small request, such as a probe, may still arrive in parts.
+            // The budget is exhausted, so only a small request, such as a probe, may wait for its
+            // remaining bytes.
             self.received.shrink_to_fit();
             if self.received.len() + self.request_bytes > SMALL_HOLDER_EXHAUSTED_BYTES {
                 Refusal::Shed.record(&self.client.info.name);
@@ -264,8 +266,9 @@ impl Input for Reader<'_> {
             }
         }
         if self.body.has_ended() {
-            // The buffer is full of pipelined requests. They hide a disconnect, so they are dropped
-            // if this response takes long, and the connection closes after it.
+            // The buffer is full of pipelined requests, so no further read can reveal a disconnect.
+            // If this response takes long, they are dropped, and the connection closes after the
+            // response.
             self.recharge();
             self.io.sleep(REQUEST_TIME_MAX).await;
         }

@@ -119,7 +119,7 @@ fn members(source: &dyn StatusSource) -> Response {
 
 /// Formats the JSON by hand to keep etcd's order of the keys.
 fn member(member: &Member) -> String {
-    // This route needs no user.
+    // This route needs no authentication, so secrets in the URLs are hidden.
     let shown = |urls: &[String]| crate::config::secret::of_json(&json!(urls));
     let mut text = format!("{{\"id\":{},\"peerURLs\":{}", member.id.0, shown(&member.peer_urls));
     if member.is_learner {

@@ -23,7 +23,7 @@ pub trait Handler: 'static {
 pub struct HttpServer<H> {
     pub(super) io: Io,
     handler: Rc<H>,
-    /// Only a client port has one.
+    /// The host whitelist and the rules for CORS and the gateway. Only a client port has them.
     policy: Option<Policy>,
     /// Replaces the connection's service for the gateway's calls.
     service: Option<Rc<dyn Service>>,

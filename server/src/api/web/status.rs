@@ -82,7 +82,7 @@ pub trait StatusSource: 'static {
     /// Checks that a linearizable read (ReadIndex) succeeds.
     fn read_linearizable(&self) -> ReadFuture;
     /// Whether the other keyspaces of the process are ready, with the cause if not. `None` if this
-    /// one does not speak for any.
+    /// keyspace reports on no others.
     fn keyspaces_ready(&self) -> Option<Result<(), String>>;
     /// The versions for `/version`.
     fn versions(&self) -> Versions;

@@ -53,7 +53,8 @@ impl Method {
         }
     }
 
-    /// An algorithm that takes the same public keys as this method, and their description.
+    /// A verification algorithm that accepts the same public keys as this method, and a description
+    /// of those keys for error messages.
     fn key_type(self) -> (&'static dyn VerificationAlgorithm, &'static str) {
         match self {
             Method::Common(Algorithm::ES256) => (&signature::ECDSA_P256_SHA256_FIXED, "P-256"),

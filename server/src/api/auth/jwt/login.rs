@@ -1,8 +1,9 @@
-//! What a JWT says about its login, and whether that still holds.
+//! The login that a JWT records, and the check that this login is still valid.
 //!
-//! etcd compares only the auth revision. But a restore or a loss takes the revision back, and a
-//! deleted user can be added again, so a token that was invalid would work again. Ours also name
-//! the history and the password of their login. Tokens of other issuers lack both.
+//! etcd compares only the auth revision. But a restore or a loss of writes sets that revision back,
+//! and a deleted user can be added again, so a token that had become invalid would work again. Our
+//! tokens therefore also identify the store's history and the user's password at the time of the
+//! login. Tokens of other issuers lack both claims.
 
 use std::sync::Arc;
 
@@ -17,18 +18,20 @@ pub struct Login {
     pub user: Arc<str>,
     /// The auth revision at which the password was verified.
     pub revision: u64,
-    /// Identifies the keyspace's history and its latest fence.
+    /// Identifies the keyspace's history, which a restore or a new bootstrap replaces, and its
+    /// latest fence (the revision jump after writes may have been lost).
     pub history: Option<u64>,
-    /// Identifies the user's password hash. The hash has a salt, so this tells nothing of it.
+    /// Identifies the user's password hash. The hash is salted, so this reveals nothing about the
+    /// password.
     pub password: Option<u64>,
 }
 
 /// Why a login no longer counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outdated {
-    /// The store was restored, founded again or has lost writes since.
+    /// Since the login, the store has been restored or bootstrapped anew, or has lost writes.
     History,
-    /// The user has another password.
+    /// The user's password has changed since the login.
     Password,
 }
 
@@ -40,10 +43,11 @@ impl Login {
         Login { user: user.into(), revision, history: history_tag(state), password }
     }
 
-    /// The caller in `state`. As in etcd, that may be a user who has been deleted.
+    /// Checks this login against `state`, and returns the user on whose behalf the call runs. As in
+    /// etcd, that may be a user who has been deleted.
     ///
     /// # Errors
-    /// The client has to log in again.
+    /// The login is outdated, and the client has to log in again.
     pub fn principal(self, state: &State) -> Result<Principal, Outdated> {
         if self.history.is_some() && self.history != history_tag(state) {
             return Err(Outdated::History);
@@ -52,7 +56,8 @@ impl Login {
         if passwords.is_some_and(|(tag, user)| tag != password_tag(user)) {
             return Err(Outdated::Password);
         }
-        // A revision that this store has not reached gives no more than one that it has left.
+        // An auth revision that this store has not reached yet becomes 0, so that the token is
+        // treated like one with an outdated revision.
         let revision = if self.revision > state.auth.revision() { 0 } else { self.revision };
         Ok(Principal::user(self.user, revision))
     }
@@ -85,7 +90,8 @@ mod tests {
         state
     }
 
-    /// All these stores are at the same auth revision, which is all that etcd's claims tell.
+    /// A login is rejected in a store with another history or another password. All the stores here
+    /// have the same auth revision, so etcd's claims alone could not tell them apart.
     #[test]
     fn a_login_counts_only_in_its_history_and_with_its_password() {
         let login = Login::new(&state(7, 0, "a"), "ada");

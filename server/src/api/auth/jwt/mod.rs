@@ -89,7 +89,7 @@ impl Jwt {
 /// What a token with a valid signature says.
 struct Claims {
     login: Login,
-    /// The Unix times in which the token is valid.
+    /// The span of Unix time in which the token is valid.
     valid_s: std::ops::Range<u64>,
 }
 
@@ -125,9 +125,11 @@ fn whole_number(value: &Value) -> Option<u64> {
 pub struct Verifier {
     jwt: Jwt,
     keyspace: String,
-    /// The generation of the keys that verified `verified`.
+    /// The reload count of the keys that verified the tokens in `verified`. When the keys are
+    /// reloaded, that cache is cleared.
     generation: u64,
-    /// `None` for a token that was rejected: a stranger can repeat one for a few bytes per call.
+    /// The cached result for each token. Rejections are cached too, as `None`, because an
+    /// unauthenticated client can repeat a bad token at a cost of a few bytes per call.
     verified: HashMap<Box<str>, Option<Claims>>,
     verified_bytes: usize,
 }

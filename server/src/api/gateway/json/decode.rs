@@ -198,7 +198,7 @@ fn scalar(field: &FieldDescriptor, token: &str) -> Option<DynamicMessage> {
     let is_integer = matches!(kind, Kind::Int64 | Kind::Uint64 | Kind::Int32 | Kind::Uint32);
     let is_number = token.starts_with(|first: char| first == '-' || first.is_ascii_digit());
     let mut value = if is_number { integer(token)? } else { serde_json::from_str(token).ok()? };
-    // `prost-reflect` is stricter than Go in these cases.
+    // `prost-reflect` is stricter than Go about these values, so they are normalized first.
     match &mut value {
         Value::Null => return None,
         Value::String(text) if kind == Kind::Bytes && token.contains('\\') => {

@@ -149,7 +149,8 @@ impl Encoder {
     /// Converts more of a `bytes` value. Returns false if more input is needed.
     fn continue_bytes(&mut self, out: &mut Vec<u8>, room: usize) -> bool {
         let size = self.input.len().min(room.max(3));
-        // Base64 can be cut only after a multiple of three bytes.
+        // Base64 encodes groups of three bytes, so the value can be cut only after a multiple of
+        // three.
         let size = if size >= self.value_left { self.value_left } else { size - size % 3 };
         let start = out.len();
         out.resize(start + size.div_ceil(3) * 4, 0);

@@ -40,7 +40,8 @@ fn begins(name: &str, prefixes: &[&str]) -> bool {
     prefixes.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// The code that writes metrics. A family without a series shows only there.
+/// The source code that writes the metrics. A family that has no series in the scrape can be found
+/// only there.
 fn source() -> String {
     let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/api/metrics"));
     let paths = folder.unwrap().map(|entry| entry.unwrap().path());

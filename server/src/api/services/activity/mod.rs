@@ -32,7 +32,8 @@ use crate::version::RELEASE;
 pub(super) struct Activity {
     io: Io,
     viewers: RefCell<Slab<Viewer>>,
-    /// How many more small calls are counted one by one, before they are sampled.
+    /// How many more small calls of this interval are counted exactly. The further ones are
+    /// sampled.
     exact_left: Cell<u64>,
 }
 
@@ -125,7 +126,8 @@ impl Activity {
         !self.viewers.borrow().is_empty()
     }
 
-    /// Counts a call for its client, unless its handler does that or it may last for long.
+    /// Counts a call that names no key, for its client. It skips KV calls and bidirectional
+    /// streams, which their handlers count, and calls that may wait indefinitely.
     #[cold]
     pub(super) fn meter_keyless(self: &Rc<Self>, call: &mut Call) {
         use Name::{ActivityTop, ElectionCampaign, ElectionObserve, HealthWatch, Lock};
@@ -163,7 +165,8 @@ impl Activity {
         self.meter(call, keys.first, keys.has_range, keys.written_bytes);
     }
 
-    /// A call for a range is never sampled.
+    /// Attaches a meter that counts the call when it ends. Small calls may be sampled, but a call
+    /// for a range of keys is always counted.
     #[cold]
     fn meter(
         self: &Rc<Self>,
@@ -209,7 +212,8 @@ impl Activity {
         }
     }
 
-    /// For how many this call counts; `None` if it is not in the sample.
+    /// The number of calls that this call stands for in the counts: 1, or the sampling factor.
+    /// `None` if sampling skips it.
     fn weight(&self, is_small: bool) -> Option<u64> {
         if !is_small || self.exact_left.replace(self.exact_left.get().saturating_sub(1)) > 0 {
             return Some(1);
@@ -228,7 +232,8 @@ impl Activity {
     }
 }
 
-/// Without users, the name in its certificate still tells who a client is.
+/// The user name under which a call is counted. Without an authenticated user, the name in the
+/// client's certificate still tells who it is.
 fn user_of<'a>(client: &'a ClientInfo, user: Option<&'a str>) -> &'a str {
     let user = client.user_or_name(user).unwrap_or_default();
     &user[..user.floor_char_boundary(TOP_NAME_BYTES_MAX)]

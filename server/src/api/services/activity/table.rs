@@ -1,7 +1,8 @@
-//! The heavy hitters among any number of names, in fixed memory.
+//! Finds the heavy hitters among any number of names (key prefixes or clients), in fixed memory.
 //!
-//! A full table keeps the rows that lead in any figure, and adds the others to one row of the rest.
-//! So the totals stay exact, and a row lacks only what it had when it last dropped out.
+//! When the table is full, it keeps the rows that are among the highest in any column, and adds the
+//! others to a single row for "the rest". So the totals stay exact, and a name's row lacks only
+//! what had been counted before the name last dropped out of the table.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,7 +14,8 @@ use crate::limits::{TOP_LEADERS, TOP_ROWS_MAX};
 /// Calls, bytes written, bytes read, watchers and nanoseconds.
 pub(super) type Figures = [u64; 5];
 
-/// Ends the name in a row's key, before the user. It is in no user's name, which is UTF-8.
+/// Separates the name from the user in a row's key. User names are UTF-8, so they never contain
+/// this byte.
 const SEPARATOR: u8 = 0xff;
 
 #[derive(Default)]
@@ -39,7 +41,7 @@ impl Table {
         self.rows.insert(self.key.clone(), figures);
     }
 
-    /// Returns the leading rows and the rest, and empties the table.
+    /// Returns the top rows and the row that sums up the rest, and empties the table.
     pub(super) fn take(&mut self) -> Vec<Load> {
         self.keep_leaders();
         let Table { rows, rest, .. } = std::mem::take(self);
@@ -88,7 +90,8 @@ fn load([calls, written_bytes, read_bytes, watchers, time_ns]: Figures) -> Load 
 mod tests {
     use super::*;
 
-    /// One name has a hundredth of the calls, and another a single large read.
+    /// Among 100,000 names, one has a hundredth of the calls, and another has a single large read.
+    /// Both keep their rows, and the total stays exact.
     #[test]
     fn heavy_hitters_stay_among_many_names() {
         let mut table = Table::default();

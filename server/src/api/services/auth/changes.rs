@@ -29,7 +29,8 @@ const MEMBER_TOO_OLD: &str = "ringbolt: users and roles need a release that has 
 /// Handles any of these methods. Their responses all have only a header, so one type serves.
 pub(super) async fn change(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthEnableResponse> {
     let change = decode(keyspace, call).await?;
-    // The connection is charged for the request, but names are copied when they are decoded.
+    // The connection is charged for the request, but decoding has copied the names, so the copies
+    // are charged here.
     let (user, role) = names(&change);
     let _charge = keyspace.charge(2 * user.iter().chain(&role).map(|it| it.len()).sum::<usize>());
     let principal = access::check_call(keyspace, call, |_, _| Ok(())).await?;
@@ -141,7 +142,7 @@ fn names(change: &AuthChange) -> (Option<&String>, Option<&String>) {
     }
 }
 
-/// Records who changed what. Only the member that took the request logs it.
+/// Logs who changed what in the auth store. Only the member that received the request logs it.
 fn log_change(keyspace: &Keyspace, call: &Call, caller: &Principal, change: &AuthChange) {
     let (user, role) = names(change);
     let config = keyspace.replica.config();

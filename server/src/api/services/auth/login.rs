@@ -16,22 +16,26 @@ use crate::log;
 use crate::rpc::Call;
 use crate::rpc::error::{self, status_of};
 
-/// etcd's text for a password where none can be.
+/// etcd's error text for a login as a user that has no password. It is also the error for an
+/// invalid `hashedPassword`.
 pub(super) const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
 
-/// Starts over whenever the auth store changes under it, but repeats bcrypt only for a new hash.
+/// Verifies the password and issues a token. If the auth store changes meanwhile, it starts over,
+/// but runs bcrypt again only if the user's password hash has changed.
 pub(super) async fn authenticate(
     keyspace: &Keyspace,
     call: &mut Call,
 ) -> Result<AuthenticateResponse, Status> {
-    // A stranger's call may wait long for a worker, and must not hold much memory meanwhile.
+    // An unauthenticated call may wait long for a worker, so it keeps only the part of the password
+    // that bcrypt reads.
     let (name, given) = decode_request(call).map(|request: AuthenticateRequest| {
         (request.name, password::significant(&request.password))
     })?;
     let mut verified = None;
     loop {
-        // Without its directory, a member must still let an administrator save a snapshot.
+        // A member whose data directory has been deleted skips the read barrier, because it must
+        // still let an administrator log in and save a snapshot.
         if !keyspace.replica.status().is_directory_gone {
             read_barrier(keyspace, call).await?;
         }
@@ -62,7 +66,8 @@ fn stored_hash(keyspace: &Keyspace, call: &Call, name: &str) -> Result<(Bytes, u
     Ok((hash.clone(), store.revision()))
 }
 
-/// Returns `None` if the auth store is no longer at `revision`.
+/// Issues a token for `user`, whose password was verified at the auth revision `revision`. Returns
+/// `None` if the auth store has changed since.
 async fn issue(
     keyspace: &Keyspace,
     call: &Call,
@@ -72,7 +77,8 @@ async fn issue(
     let user = user.to_owned();
     match keyspace.settings.auth.tokens.clone() {
         Tokens::None => Err(failed(keyspace, call, Some(&user), wrong_password())),
-        // Never a JWT: the password may have changed since, and other members would accept it.
+        // A member whose data directory has been deleted issues a token that only it knows, and
+        // never a JWT: the password may have changed since, and other members would accept a JWT.
         _ if keyspace.replica.status().is_directory_gone => {
             let secret = generate_secret()?;
             let index = keyspace.replica.issue_local_token(&user, secret.digest());

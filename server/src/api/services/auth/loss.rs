@@ -1,7 +1,8 @@
 //! Tells the operator when a store in memory mode has come back without its users.
 //!
-//! Such a store starts empty, and so with auth disabled. Nothing in it shows that it was protected,
-//! so an empty file in the keyspace's directory does. Only the log line depends on that file.
+//! Such a store starts empty, and so with auth disabled. Nothing in the store shows that it was
+//! protected before, so an empty marker file in the keyspace's directory records that. The file
+//! only triggers the log line.
 
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ const LOST: &str = "authentication is disabled and every client has full access:
 
 impl Keyspace {
     /// Logs an error if auth was enabled before the start, and the users are gone. Call it when the
-    /// replica is ready, and so has what its peers have.
+    /// replica is ready, because by then it has fetched any users that its peers still have.
     pub async fn report_lost_users(&self) {
         let (is_enabled, is_unused) = {
             let store = &self.replica.state().auth;
@@ -42,7 +43,8 @@ impl Keyspace {
     }
 }
 
-/// Records that auth is enabled, on a member that did not take that request itself.
+/// Creates the marker file the first time that this member finds auth enabled. This covers the
+/// members that did not receive the `AuthEnable` request themselves.
 #[inline]
 pub(in crate::api::services) fn note_enabled(keyspace: &Rc<Keyspace>) {
     if !keyspace.authenticator.is_recorded.replace(true) {

@@ -24,7 +24,8 @@ pub struct BufferSource<'a> {
 }
 
 impl<'a> BufferSource<'a> {
-    /// Charges the message. It is in memory already and cannot wait, so this fails without room.
+    /// Charges the message to the memory budget. It is in memory already, so waiting would not
+    /// help, and this fails if the budget has no room.
     pub fn new(keyspace: &'a Keyspace, message: Bytes) -> Result<BufferSource<'a>, Status> {
         let size = message.len();
         let charge = match keyspace.share.has_capacity(size) {

@@ -18,7 +18,9 @@ pub const KV_BYTES: usize = size_of::<KeyValue>();
 /// The charge for one key-value of a range that has to be sorted.
 const SORTED_KV_BYTES: usize = 2 * KV_BYTES;
 
-/// What a key-value adds to that if it may be a patch: it is deferred, and queued in the encoder.
+/// The extra charge for each key-value if the store has patches (values stored as differences from
+/// another value). Such a value is built only when it is sent, and until then needs an entry in
+/// `Deferred` and another in the encoder.
 fn patch_bytes(state: &State) -> usize {
     if state.mvcc.bases_count() > 0 { 2 * Deferred::VALUE_BYTES } else { 0 }
 }
@@ -50,7 +52,8 @@ pub fn mean_key_bytes(state: &State) -> usize {
     usize::try_from(state.size_bytes() / state.mvcc.keys_count().max(1)).unwrap_or(usize::MAX)
 }
 
-/// Whether a range in key order probably returns more than a response that never waits.
+/// Whether a range in key order probably returns more than `RESPONSE_EXEMPT_BYTES`, the size up to
+/// which a response never waits for memory.
 pub fn is_large_list(state: &State, range: &RangeRequest) -> bool {
     let limit = usize::try_from(range.limit).ok().filter(|limit| *limit > 0);
     let found = count(state, &KeyRange::from_wire(&range.key, &range.range_end));

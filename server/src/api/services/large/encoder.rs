@@ -26,8 +26,8 @@ const PREV_KVS_FIELD: u8 = 3;
 /// Room for the tags, lengths and numbers of a key-value or a header.
 const FIELDS_BYTES: usize = 48;
 
-/// A message split into parts, in wire order. It takes the values that the message lacks from its
-/// [`Deferred`].
+/// A message split into parts, in wire order. Values that were left out of the message, to be built
+/// only when they are sent, come from its [`Deferred`].
 #[derive(Debug, Default)]
 pub struct ChunkEncoder {
     queue: VecDeque<Part>,
@@ -42,7 +42,8 @@ enum Part {
     KeyValues {
         field: u8,
         kvs: VecDeque<KeyValue>,
-        /// The deferred values, each with the number of key-values that follow its own.
+        /// The values that were left out of `kvs`, each with the number of key-values that follow
+        /// the one it belongs to.
         deferred: VecDeque<(usize, Value)>,
     },
     /// `prev_kvs` that are still in the revision log.
@@ -168,7 +169,8 @@ impl ChunkEncoder {
         })
     }
 
-    /// Reads about one chunk of them, if they come next.
+    /// If the next part is `prev_kvs` that are still in the revision log, reads about one chunk of
+    /// them from the store.
     pub fn read_deleted(&mut self, mvcc: &Mvcc) {
         let Some(Part::Deleted(deleted)) = self.queue.front_mut() else { return };
         let (mut deferred, mut kvs, mut bytes) = (Deferred::default(), Vec::new(), 0);
@@ -187,8 +189,8 @@ impl ChunkEncoder {
         self.queue.rotate_right(1);
     }
 
-    /// The next chunk of about `RANGE_CHUNK_BYTES`. `None` at the end, and where
-    /// [`ChunkEncoder::read_deleted`] is due.
+    /// The next chunk of about `RANGE_CHUNK_BYTES`. Returns `None` at the end, and also when
+    /// [`ChunkEncoder::read_deleted`] has to be called first.
     pub fn next_chunk(&mut self) -> Option<Payload> {
         self.next_chunk_of(RANGE_CHUNK_BYTES)
     }

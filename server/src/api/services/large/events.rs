@@ -4,8 +4,9 @@
 //! ```text
 //! pin the previous revision ──► measure ──► response prefix ──► events, one chunk at a time
 //! ```
-//! If the pin ends and a compaction passes it before a slow client has read all events, the watch
-//! stream ends. The client then opens a new stream and resumes where it stopped.
+//! The pin keeps the events readable despite compaction, but only for a limited time. If it expires
+//! and the revision is compacted before a slow client has read all events, the watch stream ends.
+//! The client then opens a new stream and resumes where it stopped.
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -39,7 +40,7 @@ pub struct EventSource<'a> {
     /// Events of this response that have not been read from the store yet.
     events_left: usize,
     sent_bytes: usize,
-    /// The changes that may be read before other calls go first.
+    /// How many more changes may be read from the store before this task yields to other calls.
     scan_budget: usize,
 }
 
@@ -75,7 +76,8 @@ impl PinnedEvents {
         }
     }
 
-    /// The response that consists of the encoded fields `prefix` and the next events, of `size`.
+    /// Builds one watch response from the encoded fields `prefix` and the next events, whose number
+    /// and size were measured as `size`.
     pub fn response<'a>(
         &'a mut self,
         keyspace: &'a Keyspace,
@@ -105,7 +107,8 @@ impl PinnedEvents {
 }
 
 impl EventSource<'_> {
-    /// Encodes events until the response has `size` bytes or is complete, or the budget is spent.
+    /// Encodes events until the response has `size` bytes or is complete, or `scan_budget` is used
+    /// up.
     fn read_step(&mut self, size: usize) {
         let (state, before) = (self.keyspace.replica.state(), self.scan_budget);
         self.events.events.read_step(&state.mvcc, &mut self.scan_budget, |event, mut deferred| {

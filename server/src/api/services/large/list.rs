@@ -4,8 +4,9 @@
 //! read: scan to the end ──► up to LIST_BUFFER_BYTES_MAX encoded, and the size of the remainder
 //! send: buffered chunks ──► the remainder, scanned again at the same revision, chunk by chunk
 //! ```
-//! If the pin ends and a compaction passes the revision before a slow client has read the
-//! remainder, the call fails with etcd's `ErrCompacted`.
+//! A pin keeps the revision readable despite compaction, but only for a limited time. If it expires
+//! and the revision is compacted before a slow client has read the remainder, the call fails with
+//! etcd's `ErrCompacted`.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -105,7 +106,8 @@ pub async fn respond(
         list.chunks.into_iter().chain([suffix.into()]).for_each(|chunk| message.append(chunk));
         return call.responder.unary_payload(message);
     }
-    // A longer queue costs no memory: a buffered chunk is charged here or in the stream's queue.
+    // A longer send queue costs no extra memory: a buffered chunk is charged either here or in the
+    // stream's queue.
     call.responder.set_queue_limit(LIST_QUEUE_BYTES);
     let (prefix, suffix) = (Some(prefix), Some(suffix));
     let pace = Pace::new(keyspace.io.now(), size);

@@ -5,8 +5,8 @@
 //! removes them while the client is stalled, only the response keeps them alive. The response is
 //! then charged for its unsent bytes, or the call fails if they do not fit in the memory budget.
 //!
-//! The `prev_kvs` of a large delete are read from the revision log. Its client cannot ask for them
-//! again, so the time of their pin grows with their size.
+//! The `prev_kvs` of a large delete are read from the revision log. The client cannot ask for them
+//! again, so the larger they are, the longer they are pinned (protected from compaction).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -37,13 +37,14 @@ pub struct MessageSource<'a> {
     /// The initial charge, for the `KeyValue` structs. The charge never falls below it.
     charge_bytes_min: usize,
     pin: Rc<Pin>,
-    /// Keeps the `prev_kvs` that `encoder` has yet to read.
+    /// Protects the `prev_kvs` that `encoder` has yet to read from compaction.
     deleted_pin: Option<Pin>,
     pace: Pace,
 }
 
 impl<'a> MessageSource<'a> {
-    /// `charge` is the response's `cost` estimate. `pin` is at the oldest revision that it shows.
+    /// `charge` holds the response's `cost` estimate. `pin` protects the oldest revision in the
+    /// response from compaction.
     pub fn new(
         keyspace: &'a Keyspace,
         encoder: ChunkEncoder,
@@ -62,7 +63,9 @@ impl<'a> MessageSource<'a> {
         }
     }
 
-    /// For the response to a write. `held` is a pin from before it, if it may be a large delete.
+    /// Pins the revision before a delete, so that its `prev_kvs` stay readable while they are sent.
+    /// `held` is the pin that was taken before the write was proposed, if it could be a large
+    /// delete.
     pub fn keeping_deleted(self, held: Option<Pin>) -> MessageSource<'a> {
         let state = self.keyspace.replica.state();
         let transfer = Duration::from_secs(self.encoder.size() as u64 / EXPORT_BYTES_PER_S_MIN);

@@ -10,9 +10,9 @@
 //! | `parts` | lists of leases or of their keys | a copy of the set | unaffected |
 //! | `buffer` | lists of users or roles | the encoded size | unaffected |
 //!
-//! The first three pin their revision, so that compaction does not remove its versions. A pin
-//! lasts for `LIST_PIN_TIME_MAX`, or until writes need the room that it holds. All but `events`
-//! fail if their client stalls while other calls wait for memory. See
+//! The first three pin their revision, so that compaction does not remove its versions. A pin lasts
+//! for `LIST_PIN_TIME_MAX`, or until writes need the space of the versions that it keeps. All but
+//! `events` fail if their client stalls while other calls wait for memory. See
 //! `docs/decisions/large-responses.md`.
 
 pub mod buffer;
@@ -44,7 +44,8 @@ pub async fn respond(keyspace: &Keyspace, call: Call, mut source: impl ChunkSour
     let sent = chunked::send(&keyspace.io, &call.responder, &call.client.name, &mut source);
     let status = match sent.await {
         Ok(()) => Status::OK,
-        // The write has taken effect, so the client must not take it as refused.
+        // The write has taken effect, so the client must not think that it was refused. It gets a
+        // timeout, which means that the outcome is unknown.
         Err(SendError::Status(status))
             if status == status_of(Reason::TooManyRequests)
                 && matches!(call.method.name, Name::Put | Name::DeleteRange | Name::Txn) =>
@@ -72,7 +73,8 @@ pub async fn respond_encoded(keyspace: &Keyspace, call: Call, result: Result<Byt
     }
 }
 
-/// Whether a stalled response must give up `charge`, because it is large and others wait for it.
+/// Whether a stalled response must give up `charge`, because the charge is large or an overdraft,
+/// and other calls have been waiting for memory.
 pub fn is_wanted(keyspace: &Keyspace, charge: &Charge) -> bool {
     (charge.bytes() > SMALL_HOLDER_BYTES || charge.is_overdraft())
         && keyspace.share.is_starved(keyspace.io.now())
@@ -83,7 +85,8 @@ pub fn pin(keyspace: &Keyspace, at: Revision) -> Pin {
     keyspace.replica.state().pin(at, keyspace.io.now() + LIST_PIN_TIME_MAX)
 }
 
-/// Whether the pin has ended and a compaction has passed its revision, or all keys are gone.
+/// Whether the pinned revision can no longer be read: the pin has expired and a compaction has
+/// passed it, or this member has unloaded its keys to make room for a snapshot.
 fn is_compacted(keyspace: &Keyspace, pin: &Pin) -> bool {
     let state = keyspace.replica.state();
     !state.is_loaded() || (!pin.is_live() && state.mvcc.compacted() > pin.at())

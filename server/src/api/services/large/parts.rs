@@ -23,12 +23,14 @@ struct PartSource<'a, I> {
     keyspace: &'a Keyspace,
     parts: I,
     size: usize,
-    /// Covers the pages that only this response keeps alive, once the set has changed.
+    /// Covers the pages of the cloned set, which only this response keeps alive once the original
+    /// set has changed.
     charge: Charge,
     pace: Pace,
 }
 
-/// Groups `entries` into the lists of the parts. `bytes` is the size of an entry.
+/// Splits `entries` into lists of about one chunk, one list for each small message of the response.
+/// `bytes` returns the size of an entry.
 pub fn split<T>(
     mut entries: impl Iterator<Item = T>,
     bytes: fn(&T) -> usize,
@@ -66,8 +68,9 @@ pub async fn respond<M: Message + 'static>(
     }
     let parts = [head].into_iter().chain(parts);
     if size <= RANGE_CHUNK_BYTES {
-        // The response keeps its charge while it waits. Otherwise one call after the other could
-        // take the overdraft, and leave its response to a client that does not read.
+        // The response keeps its charge while it waits in the queue. Otherwise one call after
+        // another could take the overdraft (the one reservation that may exceed the budget), and
+        // each leave a response behind for a client that does not read.
         return response_queue::send(keyspace, call, size, move |_, call| {
             let mut message = Vec::with_capacity(size);
             parts.for_each(|part| part.encode_raw(&mut message));

@@ -171,8 +171,8 @@ fn mod_revisions(chunks: &mut VecDeque<Payload>) -> Vec<i64> {
     decoded.expect("a message").kvs.iter().map(|kv| kv.mod_revision).collect()
 }
 
-/// The pin protects a list from compaction for its time, even if the budget is short. The limit
-/// applies to the buffered part and the remainder together.
+/// The pin protects a list from compaction for `LIST_PIN_TIME_MAX`, even if the budget is short.
+/// The request's `limit` applies to the buffered part and the remainder together.
 #[test]
 fn a_pinned_list_survives_compaction_for_a_limited_time() {
     with_keys(async |keyspace| {
@@ -266,8 +266,8 @@ fn client(keyspace: &Rc<Keyspace>) -> Caller {
     }
 }
 
-/// Results that each take most of the budget are served in turn, and a client that does not read
-/// its own gives way. Only a result above the whole budget is refused.
+/// Results that each take most of the budget are served one after another, and a client that does
+/// not read its result loses its call to the next. Only a result above the whole budget is refused.
 #[test]
 fn large_results_wait_for_memory() {
     with_store(false, async |keyspace| {
@@ -310,8 +310,9 @@ fn a_list_of_leases_is_never_too_long() {
     });
 }
 
-/// While unsent responses fill the budget, those of a burst wait, and another client's passes them.
-/// They are all sent once there is room. Without room, they fail as writes that may have happened.
+/// While unsent responses fill the budget, the responses to one client's burst of writes wait, and
+/// the response to another client overtakes them. They are all sent once there is room. If no room
+/// appears, they fail with a timeout, as writes that may have happened.
 #[test]
 fn responses_to_writes_wait_while_output_fills_the_budget() {
     with_keys(async |keyspace| {
@@ -358,8 +359,8 @@ fn a_burst_of_writes_waits_for_the_proposal_queue() {
     });
 }
 
-/// Two large writes fill the window. The others wait, keep their order, and are passed by a small
-/// write of another client.
+/// Two large writes fill the window of `large_writes`. Further ones wait and keep their order, and
+/// a small write of another client overtakes them.
 #[test]
 fn a_small_write_passes_the_large_ones_in_the_backlog() {
     with_store(false, async |keyspace| {

@@ -81,7 +81,8 @@ impl<'a> Waiter<'a> {
         let response = match store.txn(vec![is_created_at(&key, 0)], create, find).await {
             Ok(response) => response,
             Err(status) => {
-                // An earlier call may have left its key to this one.
+                // An earlier call with the same key may have left it to this call to delete the
+                // key.
                 claim.leave(store).await;
                 return Err(status);
             }
@@ -142,7 +143,8 @@ impl<'a> Waiter<'a> {
         }
     }
 
-    /// Returns the turn if there is no predecessor, or else `None` when the queue may have changed.
+    /// Returns the `Turn` if no older key is left. Otherwise it waits until the queue may have
+    /// changed, and returns `None`.
     async fn wait_for_predecessor(&mut self) -> Result<Option<Turn>, Status> {
         let predecessor = RangeRequest {
             sort_order: SortOrder::Descend.into(),
@@ -169,7 +171,8 @@ impl<'a> Waiter<'a> {
             ..WatchCreateRequest::default()
         };
         let mut watcher = self.store.watch(deletion);
-        // It has the waiter's own value, for which no call is charged.
+        // The response contains the waiter's own value, which is not charged to the memory budget,
+        // so it must not be kept during the wait.
         drop(response);
         watcher.next().await?;
         Ok(None)

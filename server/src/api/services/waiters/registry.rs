@@ -82,8 +82,9 @@ impl Drop for Subscription<'_> {
 }
 
 impl KeyUse {
-    /// Records that the key waits behind another. A late report must not undo a grant, or its call
-    /// could delete a lock that is held.
+    /// Records that the key waits behind another. If a key with this create revision has been
+    /// granted already, that stays recorded: otherwise a late call could delete a lock that is
+    /// held.
     pub fn queue(&self, create_revision: i64) {
         if self.state.get() != KeyState::Granted(create_revision) {
             self.state.set(KeyState::Queued);
@@ -99,13 +100,14 @@ impl KeyUse {
     pub async fn leave(&self, store: &Store) {
         if self.is_last() && self.state.get() == KeyState::Queued {
             self.state.set(KeyState::Unknown);
-            // If this fails, the key lasts as long as its lease. A retry could come so late that it
-            // deletes a key which the client has queued again through another member.
+            // If this fails, the key lasts as long as its lease. The delete is not retried, because
+            // a retry could come so late that it deletes a key which the client has queued again
+            // through another member.
             let _deleted_or_leased = store.delete(self.key.clone()).await;
         }
     }
 
-    /// The registry holds the other reference.
+    /// Whether no other call uses the key. The registry itself holds the other reference.
     fn is_last(&self) -> bool {
         Rc::strong_count(&self.state) == 2
     }
@@ -123,7 +125,8 @@ impl Drop for KeyUse {
 mod tests {
     use super::*;
 
-    /// Only a key that was created anew counts as queued again.
+    /// A call that reports a key as queued after it was granted changes nothing, unless the key has
+    /// been created anew since.
     #[test]
     fn a_late_call_does_not_undo_a_grant() {
         let registry = Registry::default();

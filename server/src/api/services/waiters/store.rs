@@ -55,18 +55,21 @@ impl Store {
             metadata: Metadata::forwarded(IDENTITY_FIELDS.into_iter().filter_map(field).collect()),
             deadline: None,
             share: keyspace.share.clone(),
-            // A request is a small multiple of the client's, and its handler checks its size.
+            // No limit is needed: an inner request is at most a few times as large as the client's
+            // own, and its handler checks its size.
             message_bytes_max: usize::MAX,
         };
         Store { keyspace, marks: Cell::default(), caller }
     }
 
     /// Charges the copies that a call makes of the `name` of its queue. The call may wait for as
-    /// long as its client likes, so it cannot take an overdraft, and fails if there is no room.
+    /// long as its client likes, so it must not take the overdraft (the one reservation that may
+    /// exceed the budget). It fails instead if there is no room.
     pub fn charge_name(&self, name: &[u8]) -> Result<Charge, Status> {
         let bytes = WAITER_NAME_COPIES * name.len();
         let share = &self.keyspace.share;
-        // A connection on another shard has admitted the call without knowing of its inner calls.
+        // A connection on another shard may have admitted the call without counting the inner calls
+        // that it makes here, so the budget is checked again.
         let has_room = share.has_capacity(bytes) && !share.are_calls_excessive();
         let cost = bytes + WAITER_CALLS * CALL_BYTES;
         let is_small = cost <= RESPONSE_ALLOWANCE_BYTES;
@@ -162,7 +165,8 @@ fn decode<R: Message + Default>(message: Bytes) -> Result<R, Status> {
 /// Whether a read or a watch failed for a passing reason, such as an election or an overload, which
 /// should not cost a waiter its place.
 pub(in crate::api::services) fn is_interruption(status: &Status) -> bool {
-    // A rejected watcher has only the text of its status.
+    // A rejected watcher reports only a text and no status code, so overload is recognized by its
+    // text.
     let is_overload = status.message == TOO_MANY_REQUESTS;
     let is_unavailable = matches!(status.code, Code::Unavailable | Code::DeadlineExceeded);
     (is_unavailable || is_overload) && *status != status_of(Reason::Stopped)

@@ -18,17 +18,18 @@ use ringbolt_engine::watch::{DirtyQueue, Hub, WatcherKey};
 pub(super) struct CacheWatcher {
     pub id: i64,
     pub key: WatcherKey,
-    /// It ends with a slash.
+    /// The watched prefix. It ends with a slash.
     directory: Bytes,
     stream: Rc<DirtyQueue>,
-    /// The highest revision that the client has read.
+    /// The highest store revision that the client has read, and so waits for this watcher to reach.
     wanted: Cell<Revision>,
     /// The client needs no notification for revisions up to this one.
     announced: Cell<Revision>,
 }
 
 impl CacheWatcher {
-    /// Returns `None` unless the watcher's range is a directory. Its events are those after `base`.
+    /// Returns `None` unless the watcher's range is a directory, that is, a prefix that ends with a
+    /// slash. The watcher gets the events after revision `base`.
     pub(super) fn new(
         hub: &Hub,
         key: WatcherKey,

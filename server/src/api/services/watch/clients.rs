@@ -1,6 +1,6 @@
-//! What the watch streams of each client connection hold, so that the largest holder is refused and
-//! shed first. A client's *weight* is the memory that it would take if it shared no range with
-//! others.
+//! Tracks the memory of the watch streams of each client connection, so that the largest client is
+//! the first to be refused new watchers and to lose its streams. A client's *weight* is the memory
+//! that it would take if it shared no watched range with others.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -102,7 +102,8 @@ impl Holding {
             .or_insert_with(new)
             .clone();
         let stream = client.streams.borrow_mut().insert(call.responder.abort_handle());
-        // Opening a stream needs no credentials, so it never makes another client lose one.
+        // Opening a stream needs no credentials, so unlike adding a watcher, it never ends the
+        // streams of another client.
         client.weight_bytes.update(|weight| weight + WATCH_STREAM_WEIGHT_BYTES);
         Holding { keyspace: keyspace.clone(), client, stream }
     }
@@ -112,9 +113,11 @@ impl Holding {
         self.client.number
     }
 
-    /// Whether the budget has room for another watcher of this client. If not, that is a refusal.
+    /// Whether the budget has room for another watcher of this client. If not, the refusal is
+    /// counted and logged.
     pub(super) fn admits_watcher(&self) -> bool {
-        // A newcomer's own stream may have taken the last room. Its watcher then makes more.
+        // A small client is admitted even without room, if a large client exists: its own stream
+        // may have taken the last room, and `add` then makes room by ending other streams.
         let admits = self.keyspace.share.admits_watcher(self.client.weight_bytes.get())
             || (self.client.holds_little()
                 && self.must_shed()
@@ -125,7 +128,8 @@ impl Holding {
         admits
     }
 
-    /// Adds a watcher's weight, and makes room for the next newcomer.
+    /// Adds a watcher's weight. If that leaves no room for a new client's watcher, it ends streams
+    /// to make some.
     pub(super) fn add(&self, bytes: usize) {
         self.client.watchers_count.update(|count| count + 1);
         self.client.weight_bytes.update(|weight| weight + bytes);
@@ -134,7 +138,8 @@ impl Holding {
         }
     }
 
-    /// Whether no room is left even for a newcomer, unless other keyspaces hold nearly all of it.
+    /// Whether streams must be ended, because not even a new client could create a watcher. False
+    /// if this keyspace's watchers hold little of the budget, or if the budget is exhausted anyway.
     fn must_shed(&self) -> bool {
         let share = &self.keyspace.share;
         !share.admits_watcher(0)
@@ -152,7 +157,8 @@ impl Holding {
         self.client.user.replace(Some(user.clone()));
     }
 
-    /// Makes this the watcher that the connection's reads of the revision concern.
+    /// Makes `cache` the watcher that gets a progress notification when this connection reads the
+    /// store's revision (see the module `cache`).
     pub(super) fn set_cache(&self, cache: &Rc<CacheWatcher>) {
         self.client.cache.replace(Rc::downgrade(cache));
     }
@@ -216,8 +222,9 @@ impl WatchClients {
         self.by_address.borrow().values().any(|client| !client.holds_little())
     }
 
-    /// Ends the streams of all clients without a watcher, who may be strangers. If they weigh less
-    /// than `enough_bytes`, also those of the heaviest client, unless it holds little.
+    /// Ends the streams of all clients without a watcher, who may be unauthenticated. If those
+    /// weigh less than `enough_bytes`, it also ends the streams of the heaviest client, unless that
+    /// one holds little.
     #[cold]
     fn shed(&self, enough_bytes: usize) {
         let clients = self.by_address.borrow();

@@ -1,9 +1,11 @@
-//! Checks a stream's watchers again while this member may not have caught up with their creation.
+//! Checks the permissions of a stream's new watchers again, if the auth store changes while this
+//! member catches up with the leader.
 //!
-//! A watcher is allowed by this member's state, which may lack an acknowledged `auth enable` or
-//! revocation. Waiting for a read barrier first would cost each watcher a round trip, and a member
-//! without a leader could take none. So the barrier runs beside the stream. Until it ends, a change
-//! of the auth store is checked before the next event is sent.
+//! A watcher is authorized against this member's state, which may lack an acknowledged `auth
+//! enable` or revocation. Waiting for a read barrier first would cost each watcher a round trip,
+//! and a member without a leader could not create watchers at all. So the barrier runs concurrently
+//! with the stream. Until it ends, any change of the auth store has the watchers checked again
+//! before the next event is sent.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -20,7 +22,8 @@ use crate::codec::grpc::{Code, Status};
 /// The wait of one stream for this member to catch up.
 #[derive(Default)]
 pub(super) struct Recheck {
-    /// The auth store that has allowed the watchers; `None` if no check is outstanding.
+    /// The version of the auth store that authorized the watchers; `None` if no check is
+    /// outstanding.
     allowed_by: Option<AuthVersion>,
     barrier: Option<Pin<Box<dyn Future<Output = ()>>>>,
 }

@@ -38,7 +38,8 @@ pub(super) struct Watchers {
     /// The ids of watchers that a compaction canceled. They stay in use until the client cancels.
     compacted_ids: BTreeSet<i64>,
     next_id: i64,
-    /// The newest watcher that may belong to a watch cache. An apiserver has one per connection.
+    /// The newest watcher that may belong to kube-apiserver's watch cache. An apiserver has one
+    /// such watcher per connection.
     cache: Option<Rc<CacheWatcher>>,
     charge: Charge,
     pub(super) holding: Holding,
