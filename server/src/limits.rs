@@ -15,7 +15,8 @@ pub const FRAME_SENT_BYTES_MAX: usize = 16_384;
 pub const STREAM_WINDOW_BYTES: u32 = 65_535;
 /// Replaces [`STREAM_WINDOW_BYTES`] while a connection holds too many partial requests.
 pub const NARROW_WINDOW_BYTES: u32 = 1024;
-/// Most credit that a receive window gets in advance. It exceeds the largest request.
+/// Most credit that a receive window is granted in advance of a large request. It exceeds the
+/// largest request.
 pub const WINDOW_ADVANCE_BYTES_MAX: usize = 1 << 30;
 /// Receive window of a connection, granted during the handshake.
 pub const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
@@ -45,8 +46,9 @@ pub const OUTPUT_BACKPRESSURE_BYTES: usize = 2 * OUTPUT_PENDING_BYTES_MAX;
 pub const OUTPUT_BACKPRESSURE_LOW_MEMORY_BYTES: usize = 32 * 1024;
 /// Estimated output of a stream that is ready to send but not encoded yet.
 pub const READY_STREAM_BYTES: usize = 256;
-/// Without memory pressure, a socket write takes further output until it has this size. A
-/// connection gets one write per turn, so this must exceed the events that a turn's requests cause.
+/// Without memory pressure, a socket write gathers output until it has this size. A connection gets
+/// one write per turn of the executor, so this must exceed the size of the watch events that one
+/// turn's requests cause.
 pub const WRITE_BYTES_MAX: usize = 1024 * 1024;
 /// Most buffers in one vectored write.
 pub const OUTPUT_SLICES_MAX: usize = 512;
@@ -105,11 +107,13 @@ pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(120);
 pub const CLOSE_TIME_MAX: Duration = Duration::from_secs(1);
 /// A gRPC request may exceed `--max-request-bytes` by this much, as in etcd.
 pub const MESSAGE_SLACK_BYTES: usize = 512 * 1024;
-/// A connection narrows its streams' windows when partial requests without a reservation use this.
+/// A connection shrinks its streams' windows to [`NARROW_WINDOW_BYTES`] when its partly received
+/// requests that have no memory reservation exceed this size.
 pub const PARTIAL_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Replaces [`PARTIAL_BYTES_MAX`] under memory pressure.
 pub const PARTIAL_BYTES_LOW_MEMORY_MAX: usize = 256 * 1024;
-/// Most requests that one connection has reserved and is still sending. Its timer visits them all.
+/// Most large requests of one connection that have their memory reserved and are still arriving.
+/// The connection's timer visits them all.
 pub const UPLOADS_ACTIVE_MAX: usize = 1024;
 /// Most unread request bytes that a connection may park, that is, hold outside its flow-control
 /// window while their handlers are busy.
@@ -131,15 +135,15 @@ pub const LOG_MEMBER_NAMES_MAX: usize = 4096;
 pub const LOG_REPEATS_MAX: u64 = 10;
 /// How often the lines that the limiter has left out are reported while they keep coming.
 pub const LOG_REPEATS_PERIOD: Duration = Duration::from_secs(30);
-/// A flood of lines has ended after this time without one. It exceeds the default request timeout,
-/// at whose intervals the calls of an outage can fail.
+/// A flood of repeated log lines counts as over after this time without such a line. It exceeds the
+/// default request timeout, because in an outage calls may fail only once per timeout.
 pub const LOG_REPEATS_PAUSE: Duration = Duration::from_secs(10);
-/// How often the log's writer looks for periods that have ended.
+/// How often the log's writer thread checks whether a [`LOG_REPEATS_PERIOD`] has ended.
 pub const LOG_REPEATS_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The kinds of lines that the limiter follows at once. Further kinds are not limited.
+/// Most kinds of lines that the log's limiter tracks at once. Further kinds are not limited.
 pub const LOG_REPEATS_KINDS_MAX: usize = 1024;
-/// A call that has succeeded after this time is taken for the victim of an outage, and its warning
-/// is limited like that of a failed call.
+/// A call that took longer than this is assumed to have been delayed by an outage, even if it
+/// succeeded. Its slow-call warning is then rate-limited like that of a failed call.
 pub const LOG_OUTAGE_CALL_TIME: Duration = Duration::from_secs(1);
 /// How often a process with a controlling terminal checks whether it still has it.
 pub const TERMINAL_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -165,23 +169,28 @@ const _: () = assert!(STREAM_WINDOW_BYTES <= CONNECTION_WINDOW_BYTES);
 /// Target size of the events in one watch response. The last revision is completed even if it
 /// exceeds this.
 pub const WATCH_RESPONSE_BYTES: usize = 64 * 1024;
-/// Replaces [`WATCH_RESPONSE_BYTES`] for a stream that is not part of a wide fan-out.
+/// Replaces [`WATCH_RESPONSE_BYTES`] for a stream that is not part of a wide fan-out, in which
+/// events go to very many watchers at once.
 pub const WATCH_NARROW_RESPONSE_BYTES: usize = 256 * 1024;
 /// Replaces [`STREAM_QUEUE_BYTES_MAX`] for such a stream: enough for one socket write.
 pub const WATCH_QUEUE_BYTES: usize = WRITE_BYTES_MAX;
 /// What the streams of a wide fan-out together may queue for one write of their connection.
 pub const FAN_OUT_WRITE_BYTES: usize = OUTPUT_PENDING_BYTES_MAX;
-/// The streams that are woken at a time when they may send again.
+/// How many waiting streams of a wide fan-out are woken at a time when their connection has room
+/// again.
 pub const FAN_OUT_WAKES_MAX: usize = 16;
-/// The unsent data that the kernel takes of a connection with a wide fan-out.
+/// Most unsent data that the kernel buffers for a connection that has had a wide fan-out.
 pub const FAN_OUT_UNSENT_BYTES: u32 = 256 * 1024;
 /// A watch stream lets other calls go first after this many requests.
 pub const WATCH_REQUESTS_PER_STEP: u64 = 32;
-/// The same for the bundles or responses that it sends in a wide fan-out.
+/// In a wide fan-out, a watch stream lets other calls go first after sending this many bundles or
+/// responses.
 pub const WATCH_DELIVERIES_PER_STEP: u64 = 8;
-/// The same for the changes that it reads from a revision that is too large to buffer.
+/// A watch stream lets other calls go first after reading this many changes of a revision that is
+/// too large to buffer.
 pub const WATCH_STREAMED_CHANGES_PER_STEP: usize = 500;
-/// How often a progress request looks whether the writes before it have been published.
+/// How often a waiting progress request checks whether the writes before it have been published to
+/// the watchers.
 pub const WATCH_PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Watchers that a stream removes, or checks for progress, before it lets other calls go first.
 pub const WATCHERS_PER_STEP: usize = 128;
@@ -201,7 +210,8 @@ pub const TINY_RESULT_BYTES: usize = 4 * 1024;
 pub const RESPONSE_ALLOWANCE_BYTES: usize = 32 * 1024;
 /// See [`RESPONSE_ALLOWANCE_BYTES`].
 pub const RESPONSE_ALLOWANCE_INTERVAL: Duration = Duration::from_millis(250);
-/// The same for all gateway reads and Lock and Election calls of one shard together.
+/// Like [`RESPONSE_ALLOWANCE_BYTES`], for all gateway reads and Lock and Election calls of one
+/// shard together.
 pub const IN_PROCESS_ALLOWANCE_BYTES: usize = 256 * 1024;
 /// A transaction with at most this many fields decodes to about a megabyte or less, and is decoded
 /// without a reservation.
@@ -209,28 +219,30 @@ pub const TXN_SMALL_FIELDS_MAX: usize = 2048;
 /// Extra capacity of a chunk buffer, so that a typical last key-value fits without reallocation.
 pub const CHUNK_SLACK_BYTES: usize = RANGE_CHUNK_SLACK_BYTES;
 
-/// With this many shards that are home to no keyspace, only they serve TCP connections. A single
-/// one would be busier than the home shard that it relieves.
+/// If at least this many shards are *spare* (home to no keyspace), they alone serve TCP
+/// connections. A single spare shard would be busier than the home shard that it relieves.
 pub const SPARE_SHARDS_MIN: usize = 2;
-/// In one turn, a shard takes over one connection, and one more for this much free budget.
+/// Before it yields, a shard takes over one connection from other shards, plus one more for each
+/// such amount of free memory budget.
 pub const HANDOFF_BUDGET_BYTES: usize = 32 * ringbolt_io::limits::INBOX_BYTES_MAX;
 /// Most open calls that one shard may relay to one keyspace. The memory budget binds first.
 pub const RELAY_CALLS_MAX: usize = 1 << 30;
-/// The home shard keeps the state of this many ended calls per channel, to use it again.
+/// The home shard keeps the allocations of this many ended calls per relay channel, for reuse.
 pub const RELAY_CALLS_REUSED_MAX: usize = 4096;
 /// A message crosses shards as a struct only if that takes at most this much memory, or no more
 /// than its encoding.
 pub const RELAY_DECODED_BYTES_MAX: usize = 2048;
 /// The connection's shard encodes the log entry of a write up to this size.
 pub const RELAY_DRAFT_BYTES_MAX: usize = 256 * 1024;
-/// The proxy returns credit when it owes this many bytes, or [`RELAY_CREDIT_CHUNKS`] chunks. Both
-/// must be below what blocks the stream.
+/// The relay's proxy returns flow-control credit to the home shard when it owes this many bytes, or
+/// [`RELAY_CREDIT_CHUNKS`] chunks. Both must be below the amounts that block the stream.
 pub const RELAY_CREDIT_BYTES: usize = STREAM_QUEUE_LOW_MEMORY_BYTES / 2;
 /// See [`RELAY_CREDIT_BYTES`].
 pub const RELAY_CREDIT_CHUNKS: usize = RELAY_CHUNKS_MAX / 2;
-/// The home shard charges the responses in a mailbox in steps of this size.
+/// The home shard charges the responses that are on their way to another shard in steps of this
+/// size. The other shard acknowledges each step with a *receipt*, which ends its charge.
 pub const RELAY_RECEIPT_BYTES: usize = 256 * 1024;
-/// How long the receipt for such a step waits for another message to the home shard.
+/// How long such a receipt waits to travel together with another message to the home shard.
 pub const RELAY_RECEIPT_DELAY: Duration = Duration::from_millis(20);
 /// Capacity of a relay mailbox. Further messages wait in the sender's outbox.
 pub const RELAY_MAILBOX_MAX: usize = 1 << 14;
@@ -245,13 +257,14 @@ pub const BUNDLE_MESSAGES_MAX: usize = 64;
 /// A bundle of at least this size is written to the socket before other tasks run.
 pub const BUNDLE_FLUSH_BYTES: usize = 8 * 1024;
 
-/// Without `--memory-budget`, the stores leave clients the memory limit divided by this.
+/// Without `--memory-budget`, the stores must leave the memory limit divided by this for clients.
 pub const MEMORY_BUDGET_DIVISOR: u64 = 16;
-/// The least that they then leave.
+/// The least memory that the stores leave for clients without `--memory-budget`.
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * 1024 * 1024;
 /// The budget is the free memory divided by this.
 pub const BUDGET_FREE_DIVISOR: u64 = 2;
-/// Clients begin to give way this far below the resident memory that raises NOSPACE.
+/// The budget begins to shrink when the resident memory comes this close to the level that raises
+/// NOSPACE.
 pub const BUDGET_ALARM_GAP_BYTES: u64 = 12 * 1024 * 1024;
 /// Without a control group, the default budget is at most the machine's RAM divided by this.
 pub const BUDGET_MACHINE_DIVISOR: u64 = 4;
@@ -259,48 +272,57 @@ pub const BUDGET_MACHINE_DIVISOR: u64 = 4;
 pub const BUDGET_SHRUNK_BYTES_MIN: usize = 8 * 1024 * 1024;
 /// How often a shard with clients resizes the budget and measures their sockets.
 pub const RESIZE_INTERVAL: Duration = Duration::from_millis(250);
-/// How often it resizes while clients hold a quarter of what they may.
+/// How often a shard resizes the budget while clients hold more than a quarter of their allowed
+/// memory.
 pub const RESIZE_BUSY_INTERVAL: Duration = Duration::from_millis(10);
-/// It does both at once when it has charged or transferred what they may hold divided by this.
+/// A shard resizes the budget and measures the sockets early once it has charged or transferred the
+/// clients' allowed memory divided by this.
 pub const RESIZE_GROWTH_DIVISOR: usize = 16;
 /// The time between two rounds of eviction.
 pub const EVICTION_ROUND_INTERVAL: Duration = RESIZE_BUSY_INTERVAL;
-/// A round evicts at most the occupants divided by this, because their sizes are estimates.
+/// One round of eviction ends at most the number of candidates divided by this, because their sizes
+/// are only estimates.
 pub const EVICTION_ROUND_DIVISOR: usize = 4;
-/// A younger connection may be a probe, and is evicted only above [`NEWCOMER_BYTES_MAX`].
+/// A connection younger than this may be a health probe, and is evicted only if it holds more than
+/// [`NEWCOMER_BYTES_MAX`].
 pub const NEWCOMER_TIME_MAX: Duration = Duration::from_millis(500);
 /// See [`NEWCOMER_TIME_MAX`].
 pub const NEWCOMER_BYTES_MAX: usize = 32 * 1024;
-/// A shard's larger newcomers are spared too, while they hold at most this fraction of what all
-/// clients hold.
+/// A shard's new connections above [`NEWCOMER_BYTES_MAX`] are spared too, as long as they together
+/// hold at most the memory of all clients divided by this.
 pub const NEWCOMERS_HELD_DIVISOR: usize = 32;
 /// The kernel's memory for a socket with empty buffers.
 pub const SOCKET_BYTES: usize = 4 * 1024;
-/// The kernel takes unsent data of one socket up to the free memory divided by this.
+/// The unsent data that the kernel buffers for one socket is limited to the free memory divided by
+/// this.
 pub const SOCKET_UNSENT_DIVISOR: u64 = 1024;
-/// The least that it takes.
+/// That limit on a socket's unsent data is never lower than this.
 pub const SOCKET_UNSENT_BYTES_MIN: u64 = 32 * 1024;
 /// Sockets that are measured before other tasks run.
 pub const SOCKETS_PER_STEP: usize = 256;
 /// How long the socket of an ended connection stays counted while it has unsent data.
 pub const SOCKET_DRAIN_TIME_MAX: Duration = Duration::from_secs(30);
-/// How often it is checked meanwhile.
+/// How often such a socket is checked for unsent data.
 pub const SOCKET_DRAIN_INTERVAL: Duration = Duration::from_millis(50);
 /// One result at a time may exceed the budget, up to the memory divided by this.
 pub const RESULT_MEMORY_DIVISOR: u64 = 4;
-/// A share publishes its charges in blocks of its even part of the budget divided by this.
+/// A `BudgetShare` adds its charges to the process-wide sum in blocks. A block is the budget
+/// divided by the number of shares and by this.
 pub const BUDGET_BLOCKS_PER_SHARE: usize = 128;
 /// Upper bound of such a block.
 pub const BUDGET_BLOCK_BYTES_MAX: usize = 1024 * 1024;
 /// Buffers shrink from this much on, even in a large budget. More of them would gain no speed.
 pub const SHRINK_BUFFERS_BYTES_MAX: usize = 128 * 1024 * 1024;
-/// An overdraft raises the pressure by at most the budget divided by this.
+/// An overdraft (the one reservation that may exceed the budget) counts towards the pressure with
+/// at most the budget divided by this.
 pub const OVERDRAFT_DIVISOR: usize = 8;
-/// A reservation up to the room divided by this is small. It may fill 2/3 of the room, not half.
+/// A reservation is small if it is at most the room (the budget without the watchers) divided by
+/// this. Small ones are granted until 2/3 of the room is used, others only until half.
 pub const SMALL_RESERVATION_DIVISOR: usize = 128;
 /// How often a shard whose calls wait for memory looks for what other shards have freed.
 pub const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The holder of a reservation must transfer [`PACE_BYTES_MIN`] in each such interval.
+/// A client for whose request or response memory is reserved must transfer [`PACE_BYTES_MIN`] in
+/// each such interval, or it may lose the reservation.
 pub const PACE_INTERVAL: Duration = Duration::from_secs(1);
 /// See [`PACE_INTERVAL`].
 pub const PACE_BYTES_MIN: usize = 64 * 1024;
@@ -308,10 +330,11 @@ pub const PACE_BYTES_MIN: usize = 64 * 1024;
 pub const SMALL_HOLDER_BYTES: usize = 128 * 1024;
 /// Replaces [`SMALL_HOLDER_BYTES`] for shedding if such clients alone keep the budget exhausted.
 pub const SMALL_HOLDER_EXHAUSTED_BYTES: usize = 8 * 1024;
-/// Interval between two checks of a pressure that calls for shedding.
+/// Interval between two checks of the memory pressure, while that is high enough for shedding
+/// (ending the calls of the clients that hold the most).
 pub const SHED_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a shard checks whether other shards have raised the pressure that far. It must have
-/// published its largest holder before they begin to shed.
+/// How often a shard checks whether other shards have raised the pressure to `Pressure::Shed`. It
+/// must notice in time to publish the size of its largest client before they begin to shed.
 pub const SHED_IDLE_INTERVAL: Duration = Duration::from_millis(250);
 /// Shedding begins after this many consecutive checks at `Pressure::Shed`.
 pub const SHED_CHECKS: u32 = 10;
@@ -319,15 +342,18 @@ pub const SHED_CHECKS: u32 = 10;
 pub const SHED_CHECKS_EXHAUSTED: u32 = 5;
 /// The least time between two log lines about one kind of refusal.
 pub const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a connection for which there is no room is served, unless it awaits a response.
+/// How long a *temporary* connection is served: one that arrives when the memory budget or the open
+/// files are used up. The time is extended while it awaits a response.
 pub const TEMPORARY_TIME_MAX: Duration = Duration::from_secs(10);
-/// A shard has a place for one such connection per this much of the budget.
+/// A shard allows one temporary connection for each such amount of the budget.
 pub const TEMPORARY_BUDGET_BYTES: usize = 512 * 1024;
-/// The least number of places, and their number at the limit of open files.
+/// The lowest limit on a shard's temporary connections. It is also their limit when the open files
+/// are used up.
 pub const TEMPORARY_CONNECTIONS_MIN: usize = 16;
-/// The highest number of places.
+/// The highest limit on a shard's temporary connections.
 pub const TEMPORARY_CONNECTIONS_MAX: usize = 256;
-/// A connection within this time replaces a closed one, and has as long to send a request.
+/// A connection that arrives within this time after one from the same host was closed for overload
+/// counts as a reconnect. It then has the same time to send a request.
 pub const RECONNECT_TIME_MAX: Duration = Duration::from_millis(250);
 /// Memory charge of an idle connection: its tasks, tables and I/O buffers.
 pub const CONNECTION_BYTES: usize = 8 * 1024;
@@ -336,7 +362,8 @@ pub const CALL_BYTES: usize = 1024;
 /// Memory charge of a task, in addition to its future: executor slot, waker and timer. It applies
 /// to a spawned handler and to the relay task of a stream.
 pub const TASK_BYTES: usize = 768;
-/// What a watch stream counts when the largest holder of watchers is sought: about its charge.
+/// What one watch stream adds to its client's size when the client with the most watch memory is
+/// sought. It is about the stream's memory charge.
 pub const WATCH_STREAM_WEIGHT_BYTES: usize = 2560;
 /// Memory charge of a watcher. Its key range is charged once for all who watch it.
 pub const WATCHER_BYTES: usize = 128;
@@ -346,7 +373,8 @@ pub const STREAM_QUEUE_LOW_MEMORY_BYTES: usize = 4 * 1024;
 pub const WATCH_RESPONSE_LOW_MEMORY_BYTES: usize = 4 * 1024;
 /// Backpressure: a connection is not read while the server works on this many of its calls.
 pub const WORKING_CALLS_MAX: usize = 8 * 1024;
-/// From `Pressure::Wait` on, it is not read while those calls hold more than this.
+/// From `Pressure::Wait` on, a connection is not read while the calls that the server works on for
+/// it hold more than this.
 pub const WORKING_BYTES_LOW_MEMORY_MAX: usize = 32 * 1024;
 /// A connection may have this many unanswered reads, however many the others have.
 pub const UNANSWERED_READS_MIN: usize = 8;
@@ -360,17 +388,20 @@ pub const CALLS_PER_CLOCK_CHECK: usize = 8;
 pub const READ_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// The part of a large response that is encoded at once. It fills one write.
 pub const CHUNKED_SLICE_BYTES: usize = OUTPUT_PENDING_BYTES_MAX;
-/// Small writes pass one of this size. Nearly all objects of Kubernetes are smaller.
+/// A write of at least this size counts as large, and small writes may overtake it. Nearly all
+/// objects of Kubernetes are smaller.
 pub const LARGE_WRITE_BYTES: u64 = 128 * 1024;
-/// Until a large write has waited this long, it is proposed only behind fewer bytes of other large
-/// ones. The second window leaves half of the proposal queue to small writes.
+/// Pairs of a waiting time and a window. Until a large write has waited that long, it is proposed
+/// only while the other large writes in flight are smaller than the window. The second window
+/// leaves half of the proposal queue to small writes.
 pub const LARGE_WRITE_WINDOWS: [(Duration, u64); 2] =
     [(Duration::from_millis(250), 1024 * 1024), (Duration::from_secs(1), 8 * 1024 * 1024)];
-/// For this long after a small write, the next one is expected.
+/// For this long after a small write, more are expected, so [`LARGE_WRITE_WINDOWS`] applies.
 pub const SMALL_WRITE_RECENT: Duration = Duration::from_secs(1);
 /// How often the writes of closed calls are dropped from the backlog.
 pub const BACKLOG_PURGE_INTERVAL: Duration = Duration::from_millis(50);
-/// A connection whose open calls have this much in header lists takes no more large ones.
+/// Once the header lists of a connection's open calls take this much memory, it refuses calls with
+/// large header lists.
 pub const HEADS_PER_CONNECTION_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A header list above this size is large. One with a JWT has about a quarter of it.
 pub const LARGE_HEAD_BYTES: usize = 8 * 1024;
@@ -382,8 +413,8 @@ pub const LIST_PIN_TIME_MAX: Duration = Duration::from_secs(60);
 pub const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest name of a user or role. In a snapshot it is a key, and this is bbolt's limit.
 pub const AUTH_NAME_BYTES_MAX: usize = 32 * 1024;
-/// Bytes of a snapshot file in one message. One step of the shard encodes and hashes them, and a
-/// put may wait for a step at each of its passes through the executor.
+/// Bytes of a snapshot file in one message. They are encoded and hashed without yielding, and a put
+/// may have to wait for one such step at each of its passes through the executor.
 pub const SNAPSHOT_MESSAGE_BYTES: usize = 32 * 1024;
 /// Memory charge of a snapshot's buffers: an open and a finished leaf, the rest of the leaf before
 /// them, and a message.
@@ -451,7 +482,8 @@ pub const LEADERLESS_CHECKS_MAX: u32 = 3;
 pub const SESSION_TTL_S: i64 = 60;
 /// The most copies of its name that a Lock or Election call has in its requests to the store.
 pub const WAITER_NAME_COPIES: usize = 12;
-/// About as many calls as a waiting Lock or Election call takes memory for, with its watcher.
+/// A waiting Lock or Election call, with its watcher, takes about as much memory as this many
+/// ordinary calls.
 pub const WAITER_CALLS: usize = 8;
 /// Pause before a waiting Lock or Election call repeats a read that an election or an overload
 /// interrupted.
@@ -473,13 +505,17 @@ pub const MARKER_BYTES_MAX: usize = 64;
 
 /// An update that grows a value by less than this passes a `--limit` on keys and bytes.
 pub const LIMIT_FREE_GROWTH_BYTES: usize = 1024;
-/// A key with fewer uncompacted writes than this is in no update loop.
+/// For a `--limit` on history, a key with at least this many uncompacted writes counts as being
+/// rewritten in a loop.
 pub const LIMIT_LOOP_WRITES_MIN: usize = 10;
-/// Such keys may exceed a `--limit` on history by this fraction of it.
+/// Keys that are not rewritten in a loop may exceed a `--limit` on history by the limit divided by
+/// this.
 pub const LIMIT_HISTORY_GRACE_DIVISOR: u64 = 4;
-/// How often new limits are looked for, to count their keys and to warn if they have none.
+/// How often a keyspace checks for new `--limit`s, to count their keys and to warn if they match
+/// none.
 pub const LIMIT_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// In a new store, that warning waits this long after the first key.
+/// In a new store, the warning about a limit that matches no key waits this long after the first
+/// key is written.
 pub const LIMIT_FIRST_KEYS_TIME: Duration = Duration::from_secs(60);
 /// The least time between two log lines about the refusals of one limit.
 pub const LIMIT_LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -488,10 +524,11 @@ pub const SUBJECT_BYTES_MAX: usize = 320;
 
 /// The calls of `Activity/Top` that may be open on one keyspace.
 pub const TOP_VIEWERS_MAX: usize = 16;
-/// The intervals that a viewer may ask for.
+/// The reporting intervals that a call of `Activity/Top` may ask for.
 pub const TOP_INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(600);
-/// The rows of one of its tables, and how many are kept for each figure when that is full.
+/// Most rows in a table of `Activity/Top`. A full table keeps only the top [`TOP_LEADERS`] rows of
+/// each column.
 pub const TOP_ROWS_MAX: usize = 1024;
 /// See [`TOP_ROWS_MAX`].
 pub const TOP_LEADERS: usize = 100;
@@ -506,5 +543,5 @@ pub const TOP_SAMPLED_ONE_IN: u64 = 32;
 /// The watched ranges that are counted between two yields.
 pub const TOP_GROUPS_PER_STEP: usize = 500;
 
-/// From this fullness of the quota, the memory or the disk, the log and the metrics warn.
+/// The log and the metrics warn once this fraction of the quota, the memory or the disk is used.
 pub const NEARLY_FULL_RATIO: f64 = 0.8;

@@ -1,14 +1,16 @@
-//! Keeps the size of the budget current, and takes memory back before the process is killed.
+//! Keeps the size of the budget current, and evicts clients before the process is killed for lack
+//! of memory.
 //!
 //! Waiting and shedding cannot free idle connections, watchers or the kernel's buffers. These
 //! become too much if the stores grow after the clients came, or if many clients stop reading.
 //!
-//! - EV1 Eviction begins only if clients exceed what is allowed by 1/8, and the process is measured
-//!   to be short of memory. `--memory-budget` plays no part. Only the data in sockets counts
-//!   as held, or eviction would make room that admission fills again.
-//! - EV2 Occupants of about the same size form a class, and the classes that hold the most go
-//!   first, a few at a time. So a busy client does not pay for a crowd of idle ones, nor they for
-//!   it.
+//! - EV1 Eviction begins only if clients exceed what the free memory allows by 1/8, and the process
+//!   is measured to be short of memory. `--memory-budget` plays no part. Of a socket's kernel
+//!   memory, only the buffered data counts as held. If its fixed size counted too, eviction would
+//!   only make room for new connections to fill again.
+//! - EV2 [`Occupant`]s of about the same size form a class, and the classes that hold the most in
+//!   total are evicted first, a few occupants at a time. So one busy client is not evicted because
+//!   of many idle ones, nor the other way round.
 //! - EV3 Eviction stops if most of the memory is not held by occupants.
 
 use std::cell::{Cell, RefCell};
@@ -29,21 +31,22 @@ use crate::limits::{
     SOCKET_BYTES,
 };
 
-/// A connection, or the watchers of one, that can be ended as a whole.
+/// What eviction can end as a whole: a connection, or all watchers of a connection.
 pub trait Occupant {
-    /// About how much memory that would free.
+    /// About how much memory its eviction would free.
     fn occupied_bytes(&self) -> usize;
 
     /// Ends it, and records the refusal.
     fn evict(&self);
 }
 
-/// The occupants of one share. A task follows the memory while there are any.
+/// The occupants of one [`BudgetShare`]. While there are any, a task monitors the process's memory.
 #[derive(Default)]
 pub(super) struct Occupants {
     all: RefCell<Slab<Entry>>,
     is_followed: Cell<bool>,
-    /// By how much the share may have added to the memory since its sockets were measured.
+    /// An upper estimate of the memory that this share's clients have added since its sockets were
+    /// last measured.
     grown_bytes: Cell<usize>,
     grown: Notify,
 }
@@ -57,7 +60,8 @@ struct Entry {
 /// The memory of occupants, by the binary logarithm of their size.
 type Classes = BTreeMap<u32, usize>;
 
-/// The classes of each share that has found memory short.
+/// The size classes of each [`BudgetShare`] that has found the process short of memory, so that all
+/// shards choose from the same classes.
 #[derive(Default)]
 pub(super) struct Census(Mutex<BTreeMap<usize, Classes>>);
 
@@ -101,7 +105,8 @@ impl BudgetShare {
         Occupancy { share: self.clone(), key }
     }
 
-    /// Has the memory checked early if it may be growing fast.
+    /// Notes that memory use may have grown by `bytes`. If it may be growing fast, this triggers an
+    /// early check of the memory.
     #[inline]
     pub(super) fn on_growth(&self, bytes: usize) {
         self.occupants.grown_bytes.update(|grown| grown.saturating_add(bytes));
@@ -132,7 +137,8 @@ impl BudgetShare {
             let mut interval =
                 if held + empty > allowed / 4 { RESIZE_BUSY_INTERVAL } else { RESIZE_INTERVAL };
             if is_short {
-                // The first round only tells the other shares of this one's occupants.
+                // The first round evicts nothing. It only publishes this share's size classes to
+                // the other shares.
                 self.evict(io.now(), held, if was_short { held - allowed } else { 0 });
                 interval = EVICTION_ROUND_INTERVAL;
             } else if was_short {
@@ -145,20 +151,24 @@ impl BudgetShare {
         self.occupants.is_followed.set(false);
     }
 
-    /// One round towards freeing `excess_bytes` of the `held_bytes` of all clients.
+    /// One round of eviction, towards freeing `excess_bytes` of the `held_bytes` that all clients
+    /// hold.
     fn evict(&self, now: MonoTime, held_bytes: usize, excess_bytes: usize) {
         let (mut candidates, mut leaving) = (Vec::new(), 0);
         for (key, entry) in self.occupants.all.borrow().iter() {
             let Some(occupant) = entry.occupant.upgrade() else { continue };
             let bytes = occupant.occupied_bytes().max(1);
-            // A client may open new streams before its old ones have gone.
+            // A recent victim counts as memory that is about to be freed, but only for a while,
+            // because a client may open new streams before its old ones have gone.
             if entry.evicted.is_some_and(|at| now < at + RESIZE_INTERVAL) {
                 leaving += bytes;
             } else if bytes > NEWCOMER_BYTES_MAX || now >= entry.since + NEWCOMER_TIME_MAX {
                 candidates.push((bytes, entry.since, key, occupant));
             }
         }
-        // The newest go first, but a passing request is not the cause of a crowd of its size.
+        // Within a class, the newest occupants are evicted first. But a brief request is not to
+        // blame for many older clients of its size, so new occupants are spared unless they hold
+        // much in total.
         let is_new = |since| now < since + NEWCOMER_TIME_MAX;
         let new_bytes: usize = candidates.iter().filter(|it| is_new(it.1)).map(|it| it.0).sum();
         candidates.retain(|it| !is_new(it.1) || new_bytes > held_bytes / NEWCOMERS_HELD_DIVISOR);

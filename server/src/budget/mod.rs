@@ -5,7 +5,8 @@
 //! charged once, where it is allocated, and released where it is freed.
 //!
 //! Watchers live as long as their clients like, so they have a limit of their own and raise no
-//! pressure. What they leave is the *room*. As it fills, senders wait, and then load is shed:
+//! pressure. The part of the budget that they leave is the *room*. As the room fills, senders are
+//! made to wait, and then calls are ended (*shed*):
 //!
 //! | used | [`Pressure`] | effect, in addition to those above |
 //! |---|---|---|
@@ -14,8 +15,9 @@
 //! | 7/8 | `Shed` | the connections that hold the most lose calls (`shedding`) |
 //! | all | `Exhausted` | new connections are temporary; those that hold much get no new calls |
 //!
-//! The budget follows the free memory (`size`), and `eviction` takes back what no longer fits.
-//! Consensus, lease expiry and compaction are never charged. Design: docs/decisions/memory.md.
+//! The size of the budget is derived from the free memory (`size`), and `eviction` ends the clients
+//! that no longer fit. Consensus, lease expiry and compaction are never charged. Design:
+//! docs/decisions/memory.md.
 
 mod eviction;
 mod refusal;
@@ -70,7 +72,8 @@ pub const OWNERS: [(Owner, &str); 4] = [
     (Owner::Watchers, "watchers"),
 ];
 
-/// How full the room is, named by the server's reaction. Each level includes the lower ones.
+/// How full the room (the budget without the watchers) is, named by the server's reaction. Each
+/// level includes the lower ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pressure {
     /// None of the levels below is reached.
@@ -90,14 +93,15 @@ pub type Usage = [usize; 4];
 
 /// The memory budget that all shards and keyspaces of the process charge.
 pub struct Budget {
-    /// `None` for a budget of a fixed size.
+    /// Measures the process's memory. `None` for a budget of a fixed size.
     memory: Option<Measure>,
     /// [`Memory::free_bytes`] at the last measurement.
     free_bytes: AtomicU64,
     /// `--memory-budget`.
     configured_bytes: u64,
     ceiling_bytes: AtomicUsize,
-    /// What the free memory allows. The size of the budget is the lower of the two.
+    /// What the free memory allows. The size of the budget is the lower of this and
+    /// `ceiling_bytes`.
     allowed_bytes: AtomicUsize,
     /// The largest result that the free memory allows beyond the budget.
     result_bytes_max: AtomicUsize,
@@ -193,16 +197,17 @@ impl Budget {
     }
 }
 
-/// A share's part of a sum of the [`Budget`].
+/// One [`BudgetShare`]'s part of a process-wide sum in the [`Budget`].
 #[derive(Debug, Default)]
 struct Meter {
     exact: Cell<usize>,
-    /// What the sum contains: at least `exact`, and at most two blocks more.
+    /// What this share has added to the process-wide sum: at least `exact`, and at most two blocks
+    /// more.
     published: Cell<usize>,
 }
 
 impl Meter {
-    /// The sum, with this share's part exact.
+    /// The process-wide `sum`, with this share's published part replaced by its exact one.
     fn total(&self, sum: &AtomicUsize) -> usize {
         sum.load(Ordering::Relaxed) - self.published.get() + self.exact.get()
     }
@@ -225,7 +230,8 @@ pub struct BudgetShare {
     queues: [Queue; 2],
     /// The most that this share's overdraft counts against the budget. Indexed by [`Need`].
     overdraft_bytes_max: [Cell<usize>; 2],
-    /// The reads of all its connections whose response has not begun, and so is not charged yet.
+    /// The number of reads, on all connections of this share, whose response has not begun and so
+    /// is not charged yet.
     pub(crate) unanswered_reads: Cell<usize>,
     /// When the current interval of `take_allowance` began, and what has been taken in it.
     allowance: Cell<(MonoTime, usize)>,
@@ -271,12 +277,14 @@ impl BudgetShare {
         std::array::from_fn(|index| self.usage[index].get())
     }
 
-    /// The used bytes and the size of the room, for the whole process.
+    /// The bytes charged for everything but watchers, and the room for them: the part of the budget
+    /// that the watchers leave. Both cover the whole process.
     #[inline]
     #[must_use]
     pub fn used_and_room(&self) -> (usize, usize) {
         let watchers = self.watchers.total(&self.budget.watchers);
-        // Watchers may have been admitted to a larger budget, and must not stop all calls.
+        // The room is at least a quarter of the budget: watchers may have been admitted when the
+        // budget was larger, and must not stop all calls.
         let bytes = self.bytes();
         (self.others.total(&self.budget.others), bytes.saturating_sub(watchers).max(bytes / 4))
     }
@@ -294,8 +302,8 @@ impl BudgetShare {
         }
     }
 
-    /// Whether `bytes` more leave a quarter of the room free. It is for memory that cannot wait,
-    /// and always true up to `RESPONSE_EXEMPT_BYTES`.
+    /// Whether a quarter of the room would still be free after `bytes` more. It is for memory that
+    /// cannot wait, and always true up to `RESPONSE_EXEMPT_BYTES`.
     #[must_use]
     pub fn has_capacity(&self, bytes: usize) -> bool {
         let (used, room) = self.used_and_room();
@@ -310,16 +318,18 @@ impl BudgetShare {
             && self.usage[Owner::Calls as usize].get() > self.used_and_room().1 / 4
     }
 
-    /// Whether unsent responses are a cause of a pressure at which clients are about to be shed.
+    /// Whether the pressure is so high that calls are about to be ended (`Shed`), and unsent
+    /// responses take more than a quarter of the room.
     #[inline]
     #[must_use]
     pub fn is_output_excessive(&self) -> bool {
         self.pressure() >= Pressure::Shed && !self.has_output_room()
     }
 
-    /// Whether a call without a connection of its own may take `bytes` although others have filled
-    /// the budget. Nothing tells such a call from the bursts that must be refused, so a small rate
-    /// passes: it serves the ordinary clients, and shedding frees memory faster.
+    /// Whether an in-process call, which has no connection of its own, may take `bytes` although
+    /// others have filled the budget. An ordinary call cannot be told from the bursts that must be
+    /// refused, so a small number of bytes is admitted per interval. That is enough for ordinary
+    /// clients, and shedding frees memory faster than they take it.
     pub fn take_allowance(&self, now: MonoTime, bytes: usize) -> bool {
         let (since, taken) = match self.allowance.get() {
             (since, _) if now.since(since) >= RESPONSE_ALLOWANCE_INTERVAL => (now, 0),
@@ -403,7 +413,8 @@ impl Drop for BudgetShare {
 pub struct Charge {
     share: Rc<BudgetShare>,
     owner: Owner,
-    /// Set if this charge is the one of its kind that was granted without room.
+    /// Set if this charge is the overdraft for that [`Need`]: the one reservation that is granted
+    /// although the budget has no room.
     overdraft: Option<Need>,
     bytes: usize,
 }
@@ -422,7 +433,8 @@ impl Charge {
         let Some(need) = self.overdraft else {
             return self.share.recharge(self.owner, before, bytes);
         };
-        // Counted in full, a request above the budget would have every other client shed.
+        // Only a part of an overdraft counts against the budget. If a request larger than the
+        // budget counted in full, every other client would lose its calls.
         let counted_max = self.share.overdraft_bytes_max[need as usize].get();
         let (share, owner) = (&self.share, self.owner);
         share.count_usage(owner, before, bytes);

@@ -10,7 +10,7 @@ use crate::config::notice::Fields;
 use crate::limits::REFUSAL_LOG_INTERVAL;
 use crate::log;
 
-/// What helps against any shortage of the budget.
+/// The advice that the log gives for any shortage of the budget.
 pub const ADVICE: &str = "give the member more memory, or raise --memory-budget if it is set";
 
 /// The kinds with their metric label values.
@@ -40,9 +40,10 @@ pub enum Refusal {
     Call,
     /// A watcher was not created.
     Watcher,
-    /// A result could never fit.
+    /// A call was refused, because its result would not fit even in an empty budget.
     Result,
-    /// The large requests of a connection stalled, while more of them waited for memory.
+    /// A client stopped sending its large requests, while more large requests of the same
+    /// connection waited for memory.
     Upload,
     /// A client that holds much or has stalled lost calls.
     Shed,

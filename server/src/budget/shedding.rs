@@ -1,8 +1,9 @@
 //! When waiting has not lowered the pressure, the clients that hold the most lose their calls.
 //!
-//! Each share sheds only its own holders. The shares publish the size of their largest one, so
-//! that none sheds a holder while another shard has one of more than twice the size.
-//! Requests whose senders have stalled are shed at any pressure, if other calls wait for memory.
+//! A *holder* is such a client. Each [`BudgetShare`] sheds only its own holders. The shares publish
+//! the size of their largest holder, so that none sheds a holder while another shard has one of
+//! more than twice the size. Requests whose senders have stalled are shed at any pressure, if other
+//! calls wait for memory.
 
 use std::cell::{Cell, RefCell};
 use std::cmp::Reverse;
@@ -22,7 +23,7 @@ use crate::limits::{
 
 /// A client that can be made to give up memory.
 pub trait Holder {
-    /// The charged bytes that stay for as long as the client likes.
+    /// The charged bytes that the client can keep occupied for as long as it likes.
     fn held_bytes(&self) -> usize;
 
     /// Ends the client's largest calls until about `bytes` are freed.

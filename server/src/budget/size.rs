@@ -1,4 +1,4 @@
-//! The size of the budget, which follows the memory that the stores leave free.
+//! The size of the budget, which is derived from the memory that the stores leave free.
 //!
 //! Clients get half of it. The rest covers what is not charged: the allocator's waste, copies of
 //! writes on their way into the log, the kernel's memory and the overdrafts.
@@ -21,7 +21,8 @@ pub struct Memory {
     pub is_shared: bool,
     /// What the stores leave of the limit.
     pub free_bytes: u64,
-    /// The size of the process, with the room to delete all keys.
+    /// The resident memory of the process, plus what the tombstones would take if all keys were
+    /// deleted.
     pub resident_bytes: u64,
 }
 
@@ -37,13 +38,15 @@ impl Memory {
         })
     }
 
-    /// What clients may hold if they now hold `held_bytes`, and the largest result that may exceed
-    /// that. Both are less than their part of the free memory in a fragmented process.
+    /// Returns how much memory clients may hold, given that they now hold `held_bytes`, and the
+    /// size of the largest single result, which may exceed that. In a fragmented process, both are
+    /// lower than the free memory alone would suggest.
     pub(super) fn allowed_bytes(&self, held_bytes: usize) -> (usize, usize) {
         let (free, resident) = (self.free_bytes, self.resident_bytes);
         let unused = self.limit_bytes.saturating_sub(resident);
         let measured = held_bytes + size(unused / BUDGET_FREE_DIVISOR);
-        // Clients give up at most half of their part to avert the alarm: they may not be its cause.
+        // Near the NOSPACE alarm, the clients' allowance shrinks to avert it, but by at most half,
+        // because they may not be its cause.
         let part = free / BUDGET_FREE_DIVISOR;
         let below_alarm = (held_bytes as u64 + MemoryLimit::alarm_bytes(self.limit_bytes))
             .saturating_sub(resident + BUDGET_ALARM_GAP_BYTES)
@@ -58,8 +61,8 @@ impl Memory {
     }
 }
 
-/// What the stores must leave for clients: `configured` (`--memory-budget`) if not zero, otherwise
-/// a fraction of `memory_bytes`.
+/// The memory that the stores must leave for clients: `configured` (`--memory-budget`) if not zero,
+/// otherwise a fraction of `memory_bytes`.
 #[must_use]
 pub fn process_bytes(configured: u64, memory_bytes: u64) -> usize {
     let default = (memory_bytes / MEMORY_BUDGET_DIVISOR).max(MEMORY_BUDGET_BYTES_MIN);

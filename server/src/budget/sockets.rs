@@ -1,7 +1,8 @@
 //! The kernel's memory for the clients' sockets, which a control group counts against the process.
 //!
-//! Measuring a socket is a system call, so only those are measured that have moved data, or that
-//! held some the last time. This memory raises no pressure. It leads to `eviction`.
+//! Measuring a socket is a system call, so a socket is measured only if it has moved data, or held
+//! some the last time. This memory does not count towards the budget's `Pressure`. It can only
+//! trigger `eviction`.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
@@ -32,10 +33,12 @@ pub struct SocketMeter {
     share: Rc<BudgetShare>,
     stream: Stream,
     bytes: Cell<usize>,
-    /// What the buffers held when they were measured, and all that has passed since. Above
-    /// `SOCKET_BYTES`, the socket is in the list of its share.
+    /// What the kernel's buffers held at the last measurement, plus all bytes read or written
+    /// since. Once this exceeds `SOCKET_BYTES`, the socket is in its share's list of [`Sockets`] to
+    /// measure.
     moved_bytes: Cell<usize>,
-    /// The write in progress, which may reach the kernel only after a measurement.
+    /// The size of the write in progress. Its bytes may reach the kernel only after a measurement,
+    /// so they are carried over to the next one.
     writing_bytes: Cell<usize>,
     is_aborted: Cell<bool>,
 }
@@ -50,7 +53,8 @@ impl Drop for Writing<'_> {
 }
 
 impl SocketMeter {
-    /// Also limits the unsent data of `stream`. Returns `None` if the budget has a fixed size.
+    /// Starts counting the kernel's memory for `stream`, and limits its unsent data. Returns `None`
+    /// if the budget has a fixed size.
     #[must_use]
     pub fn new(share: &Rc<BudgetShare>, stream: &Stream) -> Option<Rc<SocketMeter>> {
         share.budget.memory.as_ref()?;

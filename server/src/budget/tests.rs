@@ -26,7 +26,7 @@ fn with_shares(test: impl AsyncFnOnce(Io, [Rc<BudgetShare>; 2]) + 'static) {
     assert!(world.run_until(Duration::from_secs(60), |_| done.get()), "the test hangs");
 }
 
-/// The levels are fractions of what the watchers leave.
+/// The pressure levels are fractions of the part of the budget that the watchers leave.
 #[test]
 fn pressure_levels() {
     use Pressure::{Exhausted, Normal, Shed, ShrinkBuffers, Wait};
@@ -83,7 +83,8 @@ fn memory(
     })
 }
 
-/// The budget and the largest result, in MiB of 1024, follow the free memory below their ceilings.
+/// Under a limit of 1024 MiB, the budget and the largest result (both in MiB) grow and shrink with
+/// the free memory, up to their ceilings.
 #[test]
 fn size_of_the_budget() {
     let sizes = |configured: u64, free: usize, is_shared, resident| {
@@ -115,7 +116,8 @@ fn the_budget_follows_a_new_limit() {
     }
 }
 
-/// Clients that hold their whole 32 MiB give up to half of it back as the process nears 960 MiB.
+/// Clients hold all of their 32 MiB. As the process nears the NOSPACE alarm at 960 MiB, their
+/// allowance shrinks, by at most half.
 #[test]
 fn the_budget_shrinks_before_the_alarm() {
     let residents: [fn() -> u64; 3] = [|| 948 << 20, || 958 << 20, || 990 << 20];
@@ -124,9 +126,9 @@ fn the_budget_shrinks_before_the_alarm() {
     assert_eq!(residents.map(allowed), [32 * MIB, 22 * MIB, 16 * MIB]);
 }
 
-/// EV1 to EV3: after the store has grown, the largest clients of both shares go until the rest
-/// fits. All stay if the process has room after all, or if they are not the ones that hold the
-/// memory.
+/// EV1 to EV3: after the store has grown, the largest clients of both shards are evicted until the
+/// rest fits. None is evicted if the process has room after all, or if the clients are not what
+/// holds the memory.
 #[test]
 fn clients_give_way_to_a_growing_store() {
     let [short, ample]: [fn() -> u64; 2] = [|| 800 << 20, || 600 << 20];
@@ -157,7 +159,8 @@ fn clients_give_way_to_a_growing_store() {
     }
 }
 
-/// One new client stays, whichever share has the older crowd. A crowd of new ones does not.
+/// When many old clients are evicted for lack of memory, a single new client of the same size is
+/// spared, on whichever shard it is. Twenty new clients are not spared.
 #[test]
 fn a_passing_request_is_not_evicted_with_a_crowd_of_its_size() {
     for (share, count, is_spared) in [(0, 1, true), (1, 1, true), (1, 20, false)] {
@@ -181,8 +184,9 @@ fn a_passing_request_is_not_evicted_with_a_crowd_of_its_size() {
     }
 }
 
-/// BU2, BU3: the overdraft goes to the oldest waiter of both shares, whatever its size, and freed
-/// room to the smallest. A result does not wait for the overdraft of the requests.
+/// BU2, BU3: the overdraft goes to the oldest waiter of both shards, whatever its size, and freed
+/// memory goes to the smallest waiter. A result does not wait for the overdraft that is meant for
+/// requests.
 #[test]
 fn every_waiter_is_served() {
     with_shares(async |io, [first, second]| {

@@ -3,9 +3,10 @@
 //! - BU1 A reservation covers the whole request or result, so one that has begun can always finish.
 //! - BU2 Reservations are granted, smallest first, while they keep the pressure below `Wait`. Small
 //!   ones may go a little further, so that they do not wait for large ones.
-//! - BU3 Beyond that, the process has one *overdraft* for requests and one for results. It goes to
-//!   the oldest waiter of all shards, whatever its size, so no call waits for ever. There are two
-//!   because a call holds its request while it waits for its result.
+//! - BU3 Beyond that, the process has one *overdraft* for requests and one for results: a
+//!   reservation that is granted although the budget has no room. It goes to the oldest waiter of
+//!   all shards, whatever its size, so no call waits for ever. There are two because a call holds
+//!   its request while it waits for its result.
 //! - BU4 The holder of a reservation must keep up a [`Pace`], or it loses the reservation.
 
 use std::cell::{Cell, RefCell};
@@ -111,12 +112,14 @@ impl BudgetShare {
             let is_small = bytes <= room / SMALL_RESERVATION_DIVISOR;
             used.saturating_add(more) < if is_small { room / 3 * 2 } else { room / 2 }
         };
-        // The second check sees a shard that has passed the first one at the same time.
+        // Check again after charging, in case another shard has passed the first check at the same
+        // time.
         fits(bytes).then(|| Charge::new(self, Owner::Calls, bytes)).filter(|_| fits(0))
     }
 
-    /// Like [`BudgetShare::try_reserve`], for a result. No connection is charged for it, so none
-    /// limits the number of small ones, and they lose their exemption once they fill the budget.
+    /// Like [`BudgetShare::try_reserve`], for a result. Results are not charged to a connection, so
+    /// no per-connection limit bounds the number of small ones. Once calls fill the budget, small
+    /// results therefore have to wait too, except for tiny ones.
     #[inline]
     #[must_use]
     pub fn try_reserve_result(self: &Rc<Self>, bytes: usize) -> Option<Charge> {
@@ -133,8 +136,8 @@ impl BudgetShare {
         }
     }
 
-    /// Charges `bytes` to the calls as the overdraft (BU3), unless it is taken or due to a caller
-    /// that has waited since before `since`.
+    /// Charges `bytes` to the calls as the overdraft, which needs no room (BU3). Fails if the
+    /// overdraft is taken, or if another caller has been waiting since before `since`.
     #[must_use]
     pub fn try_overdraw(
         self: &Rc<Self>,
