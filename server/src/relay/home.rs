@@ -37,7 +37,7 @@ pub struct Channel {
     calls: Rc<RemoteCalls>,
     connections: RefCell<BTreeMap<ConnectionId, Rc<RemoteConnection>>>,
     next_connection: Cell<ConnectionId>,
-    /// That of the last `RelayRequest::Metadata`.
+    /// The metadata for the next calls, from the last `RelayRequest::Metadata`.
     metadata: RefCell<Metadata>,
     count_requests: RefCell<VecDeque<Promise<()>>>,
     /// The other shard's memory usage as of its last `RelayRequest::Counts`.

@@ -18,10 +18,12 @@
 //!   lock acquisition and one wake-up.
 //! - RY6 The connection's shard decodes KV requests and encodes their log entries and small
 //!   responses. It decides nothing: the home shard checks rights, state and limits.
-//! - RY7 Large values cross as references into the store. The connection's shard charges the parts
-//!   of a large response in full, and expands them as the client reads, as background work.
+//! - RY7 Large values cross shards as references into the store. The connection's shard charges the
+//!   parts of a large response at their full size, and *expands* them (copies the values in) as the
+//!   client reads, as background work.
 //! - RY8 Credit bounds each stream, but not the sum of thousands. So the home shard charges the
-//!   responses in the mailbox, as if they were expanded, until the proxy returns their receipt.
+//!   responses in the mailbox at their full size, until the proxy confirms with a *receipt* that it
+//!   has taken them.
 //!
 //! [`Placement`] decides on which shard a connection lives. Design: docs/decisions/shards.md.
 
@@ -102,7 +104,8 @@ pub enum RelayRequest {
     Cancel(CallId, Code),
     /// Returns credit for this many bytes and chunks of a streamed response (RY3).
     Credit(CallId, usize, usize),
-    /// The answer to [`RelayResponse::FanOutFull`]: that write has begun.
+    /// The answer to [`RelayResponse::FanOutFull`]: the connection has begun its socket write, so
+    /// its watch streams may queue more.
     FanOutWritten(ConnectionId),
     /// Returns a [`RelayResponse::Receipt`]. The connections are now charged for those responses.
     Receipt(usize),

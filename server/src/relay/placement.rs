@@ -52,9 +52,10 @@ pub enum Handoff {
 pub struct HomeRule {
     /// A new connection stays while the home shard has fewer connections than this.
     pub connections_min: usize,
-    /// That holds only for a lone client on a Unix socket without TLS.
+    /// `connections_min` applies only to a client on a Unix socket without TLS, and only while no
+    /// other connection of the home shard is in use.
     pub is_for_lone_client: bool,
-    /// All further connections go to other shards.
+    /// All connections beyond `connections_min` go to other shards.
     pub is_dedicated: bool,
 }
 
@@ -112,8 +113,9 @@ impl Placement {
         self.open() + self.local.handshakes.get()
     }
 
-    /// Hands a connection to another shard, or returns it if the home shard is to serve it.
-    /// While that shard is behind, this waits, and further clients stay in the listener's backlog.
+    /// Hands a connection to another shard, or returns it if the home shard is to serve it. While
+    /// the other shard's mailbox is full, this waits, and further clients stay in the listener's
+    /// backlog.
     pub async fn place(
         &self,
         io: &Io,
@@ -220,8 +222,8 @@ impl RemoteKeyspaces {
                             log::warn("could not adopt a connection from another shard", fields);
                         }
                     }
-                    // What a connection reads first is charged only when its deferred task runs.
-                    // Admission must see that before it takes more than the budget can bear.
+                    // A connection's first read is charged only when its task runs. So let the new
+                    // tasks run before adopting more connections than the free budget can bear.
                     adopted += 1;
                     if adopted > room.saturating_sub(used) / HANDOFF_BUDGET_BYTES {
                         io.yield_foreground().await;

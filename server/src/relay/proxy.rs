@@ -56,7 +56,8 @@ pub struct Proxy {
 
 /// A forwarded call that the home shard has not ended yet.
 enum Entry {
-    /// A call that awaits a single response. It needs no task. The charge is that of its draft.
+    /// A call that awaits a single response. It needs no task. The charge covers its draft: the log
+    /// entry that this shard has encoded for the home shard.
     Unary { responder: Responder, _draft: Option<Charge> },
     /// A streaming call, or a unary call with a chunked response. A `pump` task drives it.
     Stream(Rc<ProxyStream>),
@@ -67,24 +68,26 @@ enum Entry {
 /// The flow-control state of a forwarded stream, in both directions.
 struct ProxyStream {
     responder: RefCell<Option<Responder>>,
-    /// The parts that `pump` has yet to expand (RY7). `None` for a bidirectional stream, whose
-    /// events must keep pace with the writes.
+    /// The parts of a large response, which still refer to the store's values, and which `pump` has
+    /// yet to copy to the client (RY7). `None` for a bidirectional stream, whose events are
+    /// forwarded at once to keep pace with the writes.
     parts: Option<RefCell<VecDeque<Part>>>,
-    /// For `parts`, as if they were expanded.
+    /// The memory charge for `parts`, at their full size.
     parts_charge: RefCell<Charge>,
-    /// The home shard has ended the call with success, which follows `parts`.
+    /// The home shard has ended the call with success. That status is sent after the remaining
+    /// `parts`.
     is_complete: Cell<bool>,
     /// Response bytes and chunks passed on for which no credit was returned yet (RY3).
     credit_owed: Cell<(usize, usize)>,
     /// The sizes of the forwarded request messages that the handler has not consumed yet.
     in_flight: RefCell<VecDeque<usize>>,
     in_flight_bytes: Cell<usize>,
-    /// Charged for the messages in flight and for the `pump` task.
+    /// The budget to which the messages in flight and the `pump` task are charged.
     share: Rc<BudgetShare>,
     pump: RefCell<Option<Waker>>,
 }
 
-/// A [`RelayResponse::Part`] that waits.
+/// A [`RelayResponse::Part`] that waits until the client's stream has capacity.
 struct Part {
     total: Option<usize>,
     payload: Payload,
@@ -193,8 +196,9 @@ impl Proxy {
         }
     }
 
-    /// A draft is a second copy of the request. It is of no use for a read, nor for a user, whose
-    /// name would not fit.
+    /// Whether this shard should encode the log entry of `command` (a *draft*) for the home shard.
+    /// A draft is a second copy of the request, so it needs spare memory. It is of no use for a
+    /// read, nor for a call with a token, because it has no space for the user's name.
     fn is_worth_a_draft(&self, command: &Command, size: usize) -> bool {
         let has_token = self.metadata.borrow().iter().any(|(name, _)| TOKEN_FIELDS.contains(name));
         let has_room =
@@ -295,7 +299,8 @@ impl Proxy {
         }
     }
 
-    /// Until the receipt is back, its responses are charged twice, which matters under pressure.
+    /// Tells the home shard that `bytes` of responses have arrived. Until it learns that, they are
+    /// charged on both shards, so under memory pressure the receipt is sent at once.
     fn return_receipt(&self, bytes: usize) {
         let receipt = RelayRequest::Receipt(bytes);
         match self.share.pressure() {
@@ -304,7 +309,8 @@ impl Proxy {
         }
     }
 
-    /// Ends a call, or leaves that to its `pump`. The id stays taken until then.
+    /// Ends a call. If parts of a successful response still wait, its `pump` task ends it after
+    /// them, and the call's id stays in use until then.
     fn end(&self, call: CallId, status: Status) {
         let index = usize::try_from(call).expect("a call id fits in usize");
         if let Some(Entry::Stream(stream)) = self.calls.borrow().get(index)
@@ -446,7 +452,8 @@ impl ProxyStream {
         }
     }
 
-    /// Credit for each small chunk would double the messages between the shards.
+    /// Whether enough credit is owed to return it. Returning it for each small chunk would double
+    /// the messages between the shards.
     fn is_credit_due(&self) -> bool {
         let (bytes, chunks) = self.credit_owed.get();
         bytes >= RELAY_CREDIT_BYTES || chunks >= RELAY_CREDIT_CHUNKS

@@ -69,7 +69,7 @@ pub struct Requests(Endpoint);
 /// `Internal`.
 pub struct Responder(Endpoint, Option<Box<dyn Meter>>);
 
-/// Follows one call for a viewer of the Activity service. It is dropped with the responder.
+/// Counts one call for the Activity service's `Top`. It is dropped with the responder.
 pub trait Meter {
     /// Counts response payload.
     fn count_sent(&self, bytes: usize);
@@ -309,7 +309,7 @@ impl Responder {
     /// Calls [`Responder::mark`] for a read that has just been executed.
     #[inline]
     pub fn mark_read(&self, io: &Io, started: MonoTime, indexed: MonoTime) {
-        // A connection on this shard is about to read the clock anyway.
+        // A local connection reads the clock for the response anyway, so skip it here.
         let executed = if matches!(self.0, Endpoint::Local(_)) { UNTIL_RESPONSE } else { io.now() };
         self.mark(Marks::Read { started, indexed, executed });
     }
@@ -341,7 +341,8 @@ impl Responder {
         }
     }
 
-    /// Ends a unary call with a message of at most one chunk, which the connection's shard expands.
+    /// Ends a unary call with a message of at most one chunk. The connection's shard copies in the
+    /// large values that it refers to.
     pub fn unary_payload(self, message: Payload) {
         self.meter_sent(|| message.size());
         match &self.0 {
@@ -454,8 +455,8 @@ impl Responder {
         }
     }
 
-    /// Ends a relayed read in place of its first `bytes`, if the budget has run out since it was
-    /// admitted. A small response costs no more than its refusal.
+    /// Fails a relayed read instead of sending its first `bytes`, if the budget has run out since
+    /// the read was admitted. A small response is still sent: it costs no more than the error.
     #[inline]
     pub(crate) fn refuse_late_read(&self, bytes: usize) {
         if let Endpoint::Local(LocalCall { connection, call }) = &self.0
@@ -486,8 +487,9 @@ impl Responder {
         }
     }
 
-    /// Sets whether the next messages are part of a wide fan-out. Returns true if they have to
-    /// wait for [`Responder::fan_out_ready`]. A call made in process has only its own limit.
+    /// Sets whether the next messages are part of a wide fan-out (events for very many watchers at
+    /// once). Returns true if they have to wait for [`Responder::fan_out_ready`], which a call made
+    /// in process never does.
     #[must_use]
     pub fn set_fan_out(&self, is_wide: bool) -> bool {
         match &self.0 {
@@ -506,8 +508,8 @@ impl Responder {
         true
     }
 
-    /// Backpressure: waits until a congested connection takes more of a wide fan-out, and resumes
-    /// with the deferred tasks of `group`.
+    /// Backpressure: waits until a congested connection accepts more of a wide watch fan-out. The
+    /// task then resumes at low priority, among the deferred tasks of `group`.
     ///
     /// # Errors
     /// The call is closed.
@@ -637,7 +639,8 @@ impl Responder {
         }
     }
 
-    /// Like `send_chunk`, for a part of a large response, which the connection's shard expands.
+    /// Like `send_chunk`, for a part of a large response whose values the connection's shard copies
+    /// in.
     pub(crate) fn send_part(
         &self,
         total: Option<usize>,

@@ -55,7 +55,8 @@ pub async fn send(
         return Err(SendError::Status(too_large(unsent_bytes)));
     }
     let mut length_prefix = Some(unsent_bytes);
-    // This outlives each wait, so a client that reads a chunk now and then is checked too.
+    // The timer is kept across the waits, so that a client that reads a chunk now and then is
+    // checked too.
     let mut next_check = None;
     let mut slice_start = unsent_bytes;
     loop {

@@ -29,7 +29,8 @@ pub enum DecodedResponse {
     DeleteRange(DeleteRangeResponse),
     /// That of `KV/Txn`.
     Txn(TxnResponse),
-    /// That of `KV/Range`, encoded but for its large values.
+    /// That of `KV/Range`, already encoded except for its large values, which still refer to the
+    /// store.
     Payload(Payload),
 }
 

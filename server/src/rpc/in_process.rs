@@ -132,8 +132,8 @@ impl Caller {
         self.open_reserved(method, request, Charge::new(&self.share, Owner::Calls, 0))
     }
 
-    /// Like [`Caller::open`], for a request that was received under `reservation`. The call keeps
-    /// it until its response begins.
+    /// Like [`Caller::open`], for a request whose memory was reserved as `reservation`. The call
+    /// keeps that reservation until its response begins.
     #[must_use]
     pub fn open_reserved(
         &self,
@@ -342,8 +342,9 @@ impl Exchange {
         self.share.pressure() >= Pressure::ShrinkBuffers
     }
 
-    /// Whether a response of `bytes` must give way to those that are unsent. One event can reach
-    /// thousands of these calls at once, and no connection has limited their number.
+    /// Whether a response of `bytes` must be refused, because unsent responses already fill the
+    /// budget. One event can reach thousands of in-process calls at once, and no connection limits
+    /// their number.
     fn refuses(&self, bytes: usize) -> bool {
         bytes > COPIED_PAYLOAD_BYTES_MAX
             && (is_read(self.method) || self.method.name == Name::Watch)

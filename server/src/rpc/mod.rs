@@ -72,7 +72,8 @@ pub trait Service: 'static {
     /// The implementation must not call back into the connection.
     fn call_closed(&self, _tag: u32, _code: Code) {}
 
-    /// Reports that the connection has begun a write with payload of a wide fan-out.
+    /// Reports that the connection has begun a socket write with events of a wide watch fan-out, so
+    /// that the waiting streams may queue more.
     fn fan_out_written(&self) {}
 
     /// Ends the calls that could wait without limit, because a graceful shutdown has begun.

@@ -61,7 +61,7 @@ pub enum FirstRequest {
     Encoded(Result<Bytes, Status>),
     /// The single request, which is valid.
     Decoded(DecodedRequest),
-    /// A valid write, with its log entry.
+    /// A valid write, with the log entry that the connection's shard has already encoded for it.
     Drafted(Command, Draft),
     /// What remains of `Drafted` when the command has been taken.
     Draft(Draft),
@@ -92,10 +92,11 @@ pub enum RelayResponse {
         call: CallId,
         /// The size of the whole message if this is its first part.
         total: Option<usize>,
-        /// The payload, which is yet to be expanded.
+        /// The payload. Its large values are still references into the store.
         part: Payload,
     },
-    /// A watch response, whose patches may not be expanded yet.
+    /// A watch response. Values that are stored as patches (differences from another value) may
+    /// still have to be built.
     Events {
         /// The call that is responding.
         call: CallId,
@@ -108,7 +109,8 @@ pub enum RelayResponse {
     },
     /// Whole messages of a stream. They take the credit of one chunk.
     Bundle(CallId, Bundle),
-    /// With this call's last response, a wide fan-out has filled the connection's next write.
+    /// This call's last response has used up what a wide watch fan-out may queue for the
+    /// connection's next socket write. The proxy answers when that write begins.
     FanOutFull(CallId, ConnectionId),
     /// The final status of a call that does not end with `Unary`.
     End(CallId, Status),
@@ -116,7 +118,8 @@ pub enum RelayResponse {
     Consumed(CallId),
     /// The response to a request that is not gRPC.
     Http(CallId, Box<Response>),
-    /// Follows responses of this many bytes. The proxy returns it when it has taken them (RY8).
+    /// Sent after responses of this many bytes. The proxy sends it back when it has taken them,
+    /// which ends their charge on the home shard (RY8).
     Receipt(usize),
     /// Asks the proxy for its call metrics and memory usage.
     CollectCounts,
@@ -133,9 +136,9 @@ pub(crate) struct RemoteCalls {
     responses_pending: Cell<usize>,
     /// Under memory pressure, response streams get less credit.
     share: Rc<BudgetShare>,
-    /// The responses since the last `Receipt`.
+    /// The size of the responses since the last `Receipt`, which are not charged yet.
     uncharged_bytes: Cell<usize>,
-    /// For the responses whose `Receipt` the proxy has not returned.
+    /// The charge for the responses whose `Receipt` the proxy has not returned.
     mailbox_charge: RefCell<Charge>,
 }
 
@@ -258,7 +261,7 @@ pub(crate) struct RemoteCall {
     /// Whether the payload counts in that connection's `fan_out`.
     pub is_in_fan_out: Cell<bool>,
     pub waiters: RefCell<Waiters>,
-    /// The handler's marks, until they are sent with the response.
+    /// The handler's timestamps for the latency stages, until they are sent with the response.
     pub marks: Cell<Marks>,
 }
 
@@ -297,7 +300,7 @@ impl RemoteCall {
 
     /// See `Responder::set_user`.
     pub fn set_user(&self, user: &Arc<str>) {
-        // The id of a finished call may be another's by now (RY4).
+        // Not after the call has finished: its id may belong to another call by now (RY4).
         if self.lacks_user.take() && !self.is_finished() {
             self.deliver_one(RelayResponse::User(self.id, user.clone()));
         }

@@ -21,7 +21,8 @@ pub(super) fn finish_unary(
     delivery: Delivery,
 ) {
     let (mut stages, mut start) = (Vec::new(), timing.received);
-    // Where a call waited is not known if it has failed without marks.
+    // A call that has failed without reporting timestamps (`Marks`) gets no stages, because it is
+    // not known where it waited.
     if start != UNTIL_RESPONSE && (timing.marks != Marks::None || timing.code == Code::Ok) {
         timing.for_each_stage(end, |index, ns| {
             stages.push((timing.stage_names()[index], start, MonoTime(start.0 + ns)));

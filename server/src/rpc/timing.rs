@@ -31,12 +31,12 @@ use crate::codec::grpc::Code;
 pub const WRITE_STAGES: [&str; 5] = ["queue", "wal", "replication", "apply", "send"];
 /// The stages of a `Range` or a read-only `Txn`, in order.
 pub const READ_STAGES: [&str; 4] = ["queue", "read_index", "execute", "send"];
-/// The stages of a call without marks, in order.
+/// The stages of a call whose handler has reported no [`Marks`], in order.
 const OTHER_STAGES: [&str; 2] = ["execute", "send"];
 /// The stages of another call that has waited for the cluster, in order.
 const WAITED_STAGES: [&str; 4] = ["read_index", "replication", "execute", "send"];
 
-/// Stands for a time that was not taken. Its stage ends when the response begins.
+/// A placeholder for a timestamp that was not taken. Its stage then ends when the response begins.
 pub(super) const UNTIL_RESPONSE: MonoTime = WriteTimes::NOT_REACHED;
 
 /// The stage boundaries that a handler reports. They may cross shards.

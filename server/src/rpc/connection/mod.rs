@@ -96,14 +96,16 @@ impl Connection {
         self.serve_as(None).await;
     }
 
-    /// `lack` is set for a temporary connection.
+    /// Like `serve`. For a temporary connection (see `temporary`), `lack` says which resource is
+    /// used up.
     async fn serve_as(self, lack: Option<Refusal>) {
         tracing::trace!(target: "path", "Connection::serve");
         self.state.update_charges();
         let occupant: Rc<dyn Occupant> = Rc::new(self.clone());
         let _occupancy = self.state.context.share.occupy(&self.state.io, Rc::downgrade(&occupant));
         let first = self.state.io.timeout(HANDSHAKE_TIME_MAX, self.detect_protocol()).await;
-        // Thousands of clients may arrive, or leave, at once.
+        // Let requests in progress go first, because thousands of clients may arrive, or leave, at
+        // once.
         self.state.io.defer().await;
         match first.flatten() {
             Some((Protocol::Http2, received)) => {
@@ -119,7 +121,8 @@ impl Connection {
                 if let Some(web) = self.state.context.web.clone() {
                     let serving =
                         web.http1(self.stream.clone(), received, HttpClient::of(&self.state));
-                    // Only closing notifies. A request that waits for memory would not notice it.
+                    // On HTTP/1, `drained` is notified only when the connection is closed. A
+                    // request that waits for memory would not notice that by itself.
                     until_cancelled(self.state.drained.notified(), serving).await;
                 }
             }
@@ -127,7 +130,8 @@ impl Connection {
         }
         self.state.close();
         self.stream.shutdown();
-        // The kernel keeps the unsent data of a closed socket, where no eviction could free it.
+        // The kernel keeps the unsent data of a closed socket, where no eviction could free it. So
+        // the socket stays open and counted until that data is sent.
         let (io, due) = (&self.state.io, self.state.io.now() + SOCKET_DRAIN_TIME_MAX);
         while io.now() < due && self.stream.meter().is_some_and(SocketMeter::has_unsent) {
             io.sleep(SOCKET_DRAIN_INTERVAL).await;
@@ -153,7 +157,8 @@ impl Connection {
         }
     }
 
-    /// Reads on after the HTTP/2 preface until a request begins, or records `refusal`.
+    /// For a client that reconnects during overload: reads on after the HTTP/2 preface until a
+    /// request begins. If none comes in time, it records `refusal` and returns `None`.
     async fn demand_request(&self, mut received: Vec<u8>, refusal: Refusal) -> Option<Vec<u8>> {
         let reading = async move {
             let mut offset = PREFACE.len();

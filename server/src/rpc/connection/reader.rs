@@ -55,7 +55,7 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
         }
         let (outcome, buffer) = stream.read(Vec::new()).await;
         if reader.upload_bytes >= LARGE_WRITE_BYTES && buffer.len() >= READ_BYTES_MAX / 2 {
-            // The small calls of other connections pass the rest of a large request.
+            // In the middle of a large request, let the small calls of other connections go first.
             let _charge = Charge::new(&state.context.share, Owner::Connections, buffer.len());
             state.io.yield_background().await;
         }
@@ -99,7 +99,8 @@ struct Reader<'a> {
     events: Vec<Event>,
     /// Calls that may be ready for dispatch, or whose deadline is not tracked yet.
     pending: VecDeque<Rc<CallState>>,
-    /// The bytes of messages that have arrived since one was complete.
+    /// The request bytes that have arrived since a message was last completed. A high value means
+    /// that a large request is arriving.
     upload_bytes: u64,
 }
 

@@ -55,7 +55,8 @@ impl Connections {
         lack: Option<Refusal>,
         ended: impl FnOnce() + 'static,
     ) {
-        // At once, so that each of a batch of connections sees those before it.
+        // Charge the connection at once, so that each connection of a batch sees the charges of
+        // those before it.
         connection.state.update_charges();
         let above_limit = usize::from(lack == Some(Refusal::OpenFiles));
         self.above_limit.update(|count| count + above_limit);

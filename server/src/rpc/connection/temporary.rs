@@ -26,10 +26,12 @@ use crate::limits::{
     TEMPORARY_CONNECTIONS_MIN, TEMPORARY_TIME_MAX,
 };
 
-/// The hosts whose HTTP/2 connections were turned away last. They may return on any shard.
+/// The hosts whose HTTP/2 connections were most recently closed for overload. The list is global,
+/// because they may reconnect to any shard.
 static CLOSED: Mutex<VecDeque<(MonoTime, String)>> = Mutex::new(VecDeque::new());
 
-/// The temporary connections of one keyspace on one shard, oldest first, with what each lacks.
+/// The temporary connections of one keyspace on one shard, oldest first, each with the resource
+/// that was used up.
 #[derive(Default)]
 pub(super) struct Temporaries(RefCell<Vec<(Connection, Refusal)>>);
 
@@ -51,7 +53,8 @@ impl Temporaries {
         self.remove(connection);
     }
 
-    /// If all places are taken, ends the oldest connection, if possible one that awaits nothing.
+    /// If the limit on temporary connections is reached, ends the oldest one, if possible one that
+    /// awaits no response.
     fn make_place(&self, newcomer: &Connection, refusal: Refusal) {
         let share = &newcomer.state.context.share;
         let places = match refusal {
@@ -60,7 +63,7 @@ impl Temporaries {
                 .clamp(TEMPORARY_CONNECTIONS_MIN, TEMPORARY_CONNECTIONS_MAX),
         };
         let all = self.0.borrow();
-        // The metrics port has a budget of its own, and so places of its own.
+        // The metrics port has a budget of its own, so its connections are counted separately.
         let rivals: Vec<_> = (all.iter())
             .filter(|(it, lack)| *lack == refusal && Rc::ptr_eq(&it.state.context.share, share))
             .map(|(connection, _)| connection.clone())
@@ -89,7 +92,8 @@ impl Temporaries {
     }
 }
 
-/// Closes a connection so that its client backs off, if there is no room when it returns.
+/// Closes a connection and remembers its host, so that the client is made to back off if it
+/// reconnects while there is still no room.
 pub(super) fn turn_away(connection: &Connection) {
     let state = &connection.state;
     if state.http.borrow().is_handshake_done() {
@@ -100,7 +104,8 @@ pub(super) fn turn_away(connection: &Connection) {
     connection.abort();
 }
 
-/// Whether an HTTP/2 connection seems to replace one that was just closed. True once for each.
+/// Whether an HTTP/2 connection seems to replace one that was just closed. Each closed connection
+/// matches only once.
 pub(super) fn is_reconnect(connection: &Connection) -> bool {
     let (state, mut closed) = (&connection.state, closed());
     let now = state.io.now();

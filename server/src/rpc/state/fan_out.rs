@@ -24,7 +24,8 @@ use crate::limits::{FAN_OUT_WAKES_MAX, FAN_OUT_WRITE_BYTES};
 pub(crate) struct FanOut {
     /// The payload queued since the last write began.
     queued_bytes: Cell<usize>,
-    /// At most one entry per stream, in the order of arrival, with its group of deferred tasks.
+    /// The waiting streams in the order of arrival, at most one entry for each, with the group of
+    /// deferred tasks in which it resumes.
     waiting: RefCell<BTreeMap<u64, (Rc<Notify>, u64)>>,
 }
 
@@ -37,7 +38,8 @@ impl FanOut {
         !self.has_room() || !self.waiting.borrow().is_empty()
     }
 
-    /// Waits for room, behind the streams that already do. Resumes as a deferred task of `group`.
+    /// Waits until the connection has room, behind the streams that are already waiting. Resumes as
+    /// a deferred (low-priority) task of `group`.
     pub(crate) async fn wait(&self, io: &Io, group: u64) {
         let notify = Rc::new(Notify::default());
         let ticket = self.waiting.borrow().last_key_value().map_or(0, |(last, _)| last + 1);
@@ -51,7 +53,8 @@ impl FanOut {
         }
     }
 
-    /// Returns true if these bytes have taken the last room.
+    /// Counts `bytes` of queued payload. Returns true if they have used up the room for the next
+    /// write.
     pub(crate) fn on_queued(&self, bytes: usize) -> bool {
         let had_room = self.has_room();
         self.queued_bytes.update(|queued| queued + bytes);

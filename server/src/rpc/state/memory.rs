@@ -47,7 +47,8 @@ pub(crate) fn record_overload(client: &ClientInfo, method: Option<&Method>, stat
 /// Whether a call of `method` must be rejected because the watchers are at their limit.
 /// `held_bytes` is what its client holds.
 pub(crate) fn rejects_watch(share: &BudgetShare, method: &Method, held_bytes: usize) -> bool {
-    // A stream takes room too, so a few dozen small holders could exhaust what shedding leaves.
+    // Under high pressure, even fairly small clients get no new stream. A stream takes memory too,
+    // so a few dozen of them could use up what shedding leaves free.
     let is_crowding =
         || held_bytes > SMALL_HOLDER_EXHAUSTED_BYTES && share.pressure() >= Pressure::Shed;
     method.name == Name::Watch && (!share.admits_watcher(held_bytes) || is_crowding())
@@ -158,7 +159,8 @@ impl ConnectionState {
         self.relayed_bytes.update(|sum| sum - call.relayed_bytes.replace(bytes) + bytes);
     }
 
-    /// From here on, the connection is charged for what the call's reservation has covered.
+    /// Ends the reservation for a call's large request. From here on, the connection is charged for
+    /// that memory instead.
     #[inline]
     pub(super) fn release_reservation(&self, call: &CallState) {
         if self.reserved_bytes.get() > 0
@@ -173,7 +175,8 @@ impl ConnectionState {
     pub(crate) fn must_pause_reads(&self) -> bool {
         let (calls, bytes) = self.working.get();
         let share = &self.context.share;
-        // Results wait for the memory of earlier responses, which need the client's window updates.
+        // Keep reading if a result waits for the memory of this connection's unsent responses: only
+        // the client's window updates can free that memory.
         let needs_credit = || self.http.borrow().has_queued_payload() && share.has_waiting_result();
         bytes > WORKING_BYTES_LOW_MEMORY_MAX
             && (calls >= WORKING_CALLS_MAX
@@ -181,7 +184,8 @@ impl ConnectionState {
             || (self.awaits_reads() && !needs_credit())
     }
 
-    /// Small responses wait for no memory, and those of all unanswered reads may arrive at once.
+    /// Whether this connection has so many unanswered reads that their responses could fill the
+    /// budget. Small responses do not wait for memory, and all of them may arrive at once.
     #[inline]
     fn has_many_reads(&self) -> bool {
         let share = &self.context.share;
@@ -213,7 +217,8 @@ impl ConnectionState {
     #[inline]
     pub(crate) fn rejects(&self, call: &CallState, method: &Method) -> bool {
         if method.name == Name::Watch {
-            // One read can open hundreds of streams.
+            // Bring the charges up to date first, because one socket read can open hundreds of
+            // streams.
             self.update_charges();
         }
         (self.is_over_budget() && call.inbox.borrow().reservation.is_none())
@@ -243,7 +248,8 @@ impl ConnectionState {
 
     fn shed_stream(&self, id: StreamId) {
         let call = self.call(id);
-        // "too many requests" tells the client that its call had no effect.
+        // "too many requests" tells the client that its call had no effect, so a call that may have
+        // had one is reset instead.
         let has_no_effect = |call: &CallState, method: &Method| {
             method.mode != Mode::Unary || method.name == Name::Range || !call.headers_sent.get()
         };
@@ -276,7 +282,7 @@ impl Holder for ConnectionState {
             let inbox = call.inbox.borrow();
             let since = call.upload_bytes(&inbox).and(inbox.stalled_since);
             drop(inbox);
-            // A sender that this server holds up is not to blame.
+            // A sender has stalled only if it could send: it has credit, and the server is reading.
             let may_send =
                 || self.http.borrow().is_window_open(call.id, 1) && !self.must_pause_reads();
             if since.is_some_and(|since| since + PACE_INTERVAL <= now) && may_send() {
@@ -294,7 +300,8 @@ impl Holder for ConnectionState {
         streams.sort_unstable_by_key(|stream| Reverse(*stream));
         self.log_shedding();
         if streams.is_empty() && self.calls_open() == 0 {
-            // What is left is output that the client does not read, or frames that it does not end.
+            // With no call left, the memory is output that the client does not read, or frames that
+            // it does not finish. Only closing the connection frees it.
             self.http.borrow_mut().fail(ErrorCode::ENHANCE_YOUR_CALM, "too many requests");
             self.timer.notify();
         }

@@ -78,7 +78,7 @@ pub(crate) struct ConnectionState {
     pub fan_out: FanOut,
     calls: RefCell<HashMap<StreamId, Rc<CallState>, FixedHash>>,
     deadlines: RefCell<BTreeSet<(MonoTime, StreamId)>>,
-    /// For the task of an upload.
+    /// Given to the task that waits for the memory of a large request (see `uploads`).
     this: Weak<ConnectionState>,
     /// Memory of incomplete requests.
     assembling_bytes: Cell<usize>,
@@ -95,7 +95,7 @@ pub(crate) struct ConnectionState {
     relayed_bytes: Cell<usize>,
     /// The number of reads whose response has not begun.
     unanswered_reads: Cell<usize>,
-    /// Waiting for them has timed out, as it does without a quorum.
+    /// The wait for the unanswered reads has timed out, as it does without a quorum.
     pub are_reads_stalled: Cell<bool>,
     /// Memory of complete requests that are queued, or that open calls have consumed and still
     /// hold.
@@ -181,9 +181,11 @@ pub(crate) struct Inbox {
     pub dispatched: bool,
     assembler: Assembler,
     upload: Upload,
-    /// For an upload that has its credit but has lost its reservation: when it was last heard of.
+    /// For a large request that stalled and so lost its memory reservation: when its last data
+    /// arrived.
     stalled_since: Option<MonoTime>,
-    /// Covers an upload from its activation until its response begins.
+    /// The memory reserved for a large request, from the grant of its credit until its response
+    /// begins.
     reservation: Option<Charge>,
     /// Received bytes not yet credited back to the stream's window.
     withheld_bytes: usize,
@@ -328,7 +330,7 @@ impl ConnectionState {
         call
     }
 
-    /// Each call is decided anew, even if its headers are cached.
+    /// Decides whether to trace a call. Each call is decided anew, even if its headers are cached.
     #[inline]
     fn sample(&self, request: &Request) -> Option<Box<Sample>> {
         let tracer = self.tracer.as_ref().filter(|_| request.method().is_some())?;
@@ -551,7 +553,8 @@ impl ConnectionState {
         inbox.body.extend_from_slice(bytes);
         self.count_assembling(before, inbox.body.capacity());
         if call.request.is_gateway() {
-            // Always parked, or bodies that wait for memory could block the one that has it.
+            // Always credit the connection's window at once. Otherwise bodies that wait for memory
+            // could use it up, and block the body that has got memory.
             inbox.withheld_bytes += bytes.len();
             self.park_now(&mut inbox);
         } else {
@@ -561,7 +564,8 @@ impl ConnectionState {
             && !self.holds_too_much()
     }
 
-    /// Whether the budget is exhausted and waiting would not make this connection a small holder.
+    /// Whether the budget is exhausted, and this connection holds much memory that waiting for its
+    /// calls would not free.
     fn holds_too_much(&self) -> bool {
         self.context.share.pressure() == Pressure::Exhausted
             && self.held_bytes() > SMALL_HOLDER_BYTES

@@ -97,7 +97,8 @@ impl ConnectionState {
         }
     }
 
-    /// Moves on the queued responses whose streams have closed: sent to the end, or reset.
+    /// Handles the queued responses whose streams have closed: those that were framed completely
+    /// now wait for the socket, and those that were reset are reported as abandoned.
     pub(crate) fn collect_closed_streams(&self) {
         if self.unsent.borrow().queued.is_empty() {
             return;

@@ -33,7 +33,7 @@ use crate::limits::{
 /// The uploads of one connection.
 #[derive(Default)]
 pub(super) struct Uploads {
-    /// By place, in the order of arrival.
+    /// The uploads that wait for their reservation, keyed by their order of arrival.
     queue: BTreeMap<u64, StreamId>,
     last_place: u64,
     /// The task that waits for the reservation of the first queued upload.
@@ -116,7 +116,9 @@ impl ConnectionState {
         for (id, pace) in &mut self.uploads.borrow_mut().active {
             let call = self.call(*id).expect("an upload belongs to an open call");
             let inbox = call.inbox.borrow();
-            // Without its overdraft, a request above the budget would be shed for a mere pause.
+            // An upload that holds the overdraft (the reservation that may exceed the budget) keeps
+            // it while nobody else waits. Without it, a request above the budget would be shed for
+            // a mere pause.
             let is_spared = is_alone
                 && inbox.reservation.as_ref().is_some_and(Charge::is_overdraft)
                 && !self.context.share.is_starved(now);
@@ -162,7 +164,8 @@ impl ConnectionState {
         while let Some(call) = self.first_queued() {
             let size = call.upload_bytes(&call.inbox.borrow()).expect("an upload has a size");
             let (used, room) = share.used_and_room();
-            // One connection alone stays below the half from which other clients wait.
+            // One connection may reserve 3/8 of the room, which keeps it below the half at which
+            // other clients have to wait.
             let allowance = if used < room / 3 * 2 { room / 8 * 3 } else { RESPONSE_EXEMPT_BYTES };
             let count = self.uploads.borrow().active.len();
             let bytes = self.uploads.borrow().active_bytes + size;
@@ -173,7 +176,7 @@ impl ConnectionState {
                 self.activate(&call, reservation);
                 continue;
             } else if count > 0 {
-                // The end of an active upload is the next occasion.
+                // Try again when one of the active uploads ends.
                 return;
             }
             let state = self.this.upgrade().expect("the connection is in use");
@@ -226,8 +229,9 @@ impl ConnectionState {
 }
 
 impl Inbox {
-    /// The position for the pace of an upload. Those of a connection share its bandwidth, so they
-    /// count `together_bytes`. Only the overdraft, which others wait for, counts alone.
+    /// The byte count by which an upload's speed is judged. The uploads of a connection share its
+    /// bandwidth, so they are judged together, by `together_bytes`. Only one that holds the
+    /// overdraft, which others wait for, is judged by its own bytes.
     fn progress(&self, together_bytes: usize) -> usize {
         let is_overdraft = self.reservation.as_ref().is_some_and(Charge::is_overdraft);
         if is_overdraft { self.assembler.received_bytes() } else { together_bytes }
@@ -235,8 +239,9 @@ impl Inbox {
 }
 
 impl CallState {
-    /// The size of the call's single request, from its prefix until it is complete. A bidirectional
-    /// stream has no uploads: it may be blocked on its client reading responses.
+    /// The size of the call's single request, once its prefix has arrived and while the rest has
+    /// not. Always `None` for a bidirectional stream, which may be blocked until its client reads
+    /// responses, and so has no uploads.
     #[inline]
     pub(super) fn upload_bytes(&self, inbox: &Inbox) -> Option<usize> {
         let is_awaited = inbox.messages.is_empty() && !inbox.dispatched && !self.is_bidi();

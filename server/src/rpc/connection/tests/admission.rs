@@ -78,8 +78,9 @@ fn a_large_request_waits_for_one_round_trip() {
     }
 }
 
-/// Behind a proxy, one stream without credit stops all. So 20 MB of requests get theirs at once,
-/// and keep their reservations while they arrive one after the other.
+/// Behind a proxy that forwards frames in order, one stream without credit blocks all others. So 20
+/// MB of requests all get their credit at once, and keep their reservations while they arrive one
+/// after the other.
 #[test]
 fn all_uploads_that_fit_get_credit() {
     let fixture = fixture();
@@ -151,7 +152,8 @@ fn start_stalled_requests(client: &mut Client, streams: [u32; 3]) {
     }
 }
 
-/// A proxy that passes frames on in order stalls like this, so the operator has to learn of it.
+/// If uploads stall while others of their connection wait for memory, that is counted as a refusal.
+/// A proxy that forwards frames in order stalls like this, so the operator has to learn of it.
 #[test]
 fn a_stall_behind_waiting_uploads_is_counted() {
     with_budget(4 * MESSAGE_BYTES_MAX).run(|client| async move {
@@ -234,8 +236,9 @@ fn requests_that_the_server_holds_up_are_not_shed() {
     });
 }
 
-/// Under pressure a busy connection is not read. It is if a result waits for the memory of its
-/// blocked responses, because only the client's window updates can free that.
+/// Under memory pressure, a busy connection is not read. The exception is when a result waits for
+/// the memory of that connection's blocked responses, because only the client's window updates can
+/// free it.
 #[test]
 fn window_updates_are_read_while_a_result_waits() {
     for (need, is_paused) in [(Need::Request, true), (Need::Result, false)] {

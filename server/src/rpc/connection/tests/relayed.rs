@@ -31,7 +31,8 @@ use crate::rpc::{Call, Service};
 const KEYS: u32 = 24;
 const VALUE_BYTES: usize = 10_000;
 
-/// Similar values, so that most are patches. One is small, and one exceeds a chunk.
+/// Similar values, so that the store keeps most as differences from another (patches). One is
+/// small, and one exceeds a chunk.
 fn value(index: u32) -> Bytes {
     let size = match index {
         3 => 5,
@@ -140,8 +141,9 @@ async fn pipeline(client: &mut Client, method: &str, request: &[u8], indexes: Ra
     }
 }
 
-/// The home shard answers later, so no output yet holds back a client that pipelines large reads.
-/// If it does not answer at all, the connection's other calls wait only once.
+/// A client pipelines large reads, and the home shard has not answered yet, so no output applies
+/// backpressure. The connection must still stop admitting reads before they could exceed the
+/// budget. If no answer ever comes, it pauses only once.
 #[test]
 fn unanswered_reads_cannot_exceed_the_budget() {
     for (method, request) in reads() {
@@ -174,7 +176,8 @@ async fn wake_server(client: &mut Client) {
     client.flush().await;
 }
 
-/// A write has taken effect by then, so its response is sent.
+/// If the budget is exhausted when a relayed response arrives, a read is refused. A write has taken
+/// effect by then, so its response is sent.
 #[test]
 fn only_a_read_is_refused_when_its_response_finds_the_budget_exhausted() {
     let put = PutRequest { key: "k".into(), prev_kv: true, ..PutRequest::default() };
@@ -242,8 +245,8 @@ fn every_kind_of_read_has_its_values() {
     });
 }
 
-/// Parts that wait for a stalled client are charged. They precede the end of their call, and are
-/// freed if the client cancels it.
+/// The parts of a large response that wait for a stalled client are charged. They are sent before
+/// the call's status, and are freed if the client cancels the call.
 #[test]
 fn waiting_parts_are_charged_until_they_are_sent_or_cancelled() {
     with_relay(async |mut client, share| {
@@ -270,7 +273,8 @@ fn waiting_parts_are_charged_until_they_are_sent_or_cancelled() {
     });
 }
 
-/// Little is queued in the connection itself, which alone would not make it worth shedding.
+/// A stalled client loses its call because of the parts that wait in the relay. The little that is
+/// queued in the connection itself would not be enough for that.
 #[test]
 fn a_stalled_client_is_shed_for_its_waiting_parts() {
     let mock = Rc::new(Mock::default());

@@ -247,7 +247,7 @@ fn ends_at(response: &WatchResponse, revision: i64) -> bool {
 /// still catching up.
 #[test]
 fn progress_does_not_wait_for_a_watcher_that_is_behind() {
-    // Twice what the stream may queue.
+    // These puts add up to twice what the stream may queue.
     const PUTS: u32 = 200;
     let settings = Settings { progress_interval: Duration::from_millis(200), ..settings() };
     run(settings, async |mut client| {
@@ -448,9 +448,9 @@ async fn watch_large_key(client: &mut Client, number: usize) -> bool {
     !responses(client)[0].canceled
 }
 
-/// A range is charged once, however many watchers it has. At the limit of watchers, calls and
-/// newcomers are still served: the largest holder is refused first, and then loses its stream,
-/// after a client without a watcher has lost its own.
+/// A range is charged once, however many watchers it has. At the limit on watch memory, calls and
+/// new clients are still served. The client with the most watchers is first refused further ones,
+/// and then loses its stream, after a client without any watcher has lost its own.
 #[test]
 fn the_largest_holder_of_watchers_is_refused_and_shed_first() {
     let (mut world, _, address) = start_member(SimConfig::default(), (config(), settings()));
@@ -503,7 +503,8 @@ fn requests_do_not_overtake_a_revision_that_is_published_in_steps() {
             ..Default::default()
         };
         watch(&mut client, prefix("many"));
-        // Each length of a prefix makes a step shorter.
+        // Each distinct length of a watched prefix makes a step of publishing cover fewer keys, so
+        // the delete takes many steps.
         (1..200).for_each(|length| watch(&mut client, prefix(&format!("{:length$}", 0))));
         client.until(|client| responses(client).len() == 200).await;
         let delete =
@@ -524,8 +525,9 @@ fn requests_do_not_overtake_a_revision_that_is_published_in_steps() {
     });
 }
 
-/// A client that stops reading its socket, or returning credit, holds a few writes of a wide
-/// fan-out and not a queue per stream. Later it gets every event, though waiting streams have left.
+/// A client that stops reading its socket, or returning credit, during a fan-out to many streams
+/// makes the server hold only a few socket writes of data, not a queue per stream. Later it gets
+/// every event, even though some of the waiting streams were reset.
 #[test]
 fn a_stalled_fan_out_queues_little_and_loses_nothing() {
     const STREAMS: u32 = 100;
@@ -563,7 +565,8 @@ fn a_stalled_fan_out_queues_little_and_loses_nothing() {
                 put(&mut writer, 2 * index + 1, &[7; 1000]).await;
             }
             let held = used() - before;
-            // The home shard gives a relayed connection no room for what its first window took.
+            // A relayed connection may hold less: the home shard still counts the bytes that the
+            // client's initial window let through.
             let least = FAN_OUT_WRITE_BYTES - if is_relayed { 65_536 } else { 0 };
             assert!((least..3 * FAN_OUT_WRITE_BYTES).contains(&held), "{held}");
             for stream in streams.clone().step_by(2) {
@@ -595,8 +598,9 @@ async fn read_revision(client: &mut Client, stream: u32, key: &'static str) {
     unary_ok(client, stream, "KV/Range", &read).await;
 }
 
-/// The watch id, the revision and the number of events of each response that is no confirmation.
-/// It first waits for the answer to a progress request, which follows all earlier responses.
+/// The watch id, the revision and the number of events of each response, except those that confirm
+/// a create or a cancel. It first waits for the answer to a progress request, which follows all
+/// earlier responses.
 async fn deliveries(client: &mut Client) -> Vec<(i64, i64, usize)> {
     let answers = |client: &Client| responses(client).iter().filter(|it| it.watch_id < 0).count();
     let before = answers(client);
@@ -671,7 +675,8 @@ fn the_notification_for_a_watch_cache_follows_all_events() {
         run(settings(), async move |mut client| {
             put_settings(&mut client.out, &[(4, 1 << 30)]);
             put_many(&mut client, TXNS).await;
-            // Each length of a prefix makes a step shorter.
+            // Each distinct length of a watched prefix makes a step of publishing cover fewer keys,
+            // so the delete takes many steps.
             (1..200).for_each(|length| watch(&mut client, cache_watch(&"0".repeat(length), 0)));
             watch(&mut client, cache_watch(directory, 0));
             client.until(|client| responses(client).len() == 200).await;
