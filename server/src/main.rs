@@ -45,7 +45,8 @@ fn run() -> ExitCode {
                 let is_secret = secret::is_suspect(&key) || text.as_encoded_bytes().contains(&b'@');
                 return reject_non_utf8(&key, &text, is_secret);
             }
-            // Without its CA's path, the export of spans would be in plaintext. This way it fails.
+            // Keep the variable, with a lossy value. If the path of the CA were dropped, spans
+            // would be exported in plaintext. With a garbled path, the export fails instead.
             (Ok(key), Err(text)) if key.starts_with("OTEL_") => {
                 environment.push((key, text.to_string_lossy().into_owned()));
             }

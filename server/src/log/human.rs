@@ -199,7 +199,8 @@ mod tests {
         assert_eq!(format(false, Level::Fatal, "failed", &fields), expected);
     }
 
-    /// The only escape sequences and line breaks are those of the format itself.
+    /// Text from outside, such as a key, is escaped, so the only escape sequences and line breaks
+    /// in the output are those of the format itself.
     #[test]
     fn foreign_text_cannot_drive_the_terminal() {
         let (evil, shown) = ("a\n\x1b[2J\u{202e}\0", r"a\n\u{1b}[2J\u{202e}\u{0}");

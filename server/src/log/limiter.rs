@@ -14,10 +14,10 @@ use crate::limits::{
     LOG_REPEATS_KINDS_MAX, LOG_REPEATS_MAX, LOG_REPEATS_PAUSE, LOG_REPEATS_PERIOD,
 };
 
-/// The lines that have come lately.
+/// Counts the recent lines of each kind, and decides which of them are written.
 #[derive(Debug, Default)]
 pub(super) struct Limiter {
-    /// By message and topic.
+    /// The current period of each kind of line, keyed by message and topic.
     periods: BTreeMap<String, Period>,
 }
 
@@ -27,7 +27,7 @@ struct Period {
     start: WallTime,
     last_line: WallTime,
     count: u64,
-    /// How many of the counted lines are written.
+    /// How many lines may be written in this period.
     allowance: u64,
 }
 

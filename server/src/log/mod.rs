@@ -14,8 +14,9 @@
 //! Each line has an [`Audience`]. The human format leaves out the lines that are only for programs,
 //! except at the level `debug`, and etcd's formats leave out those that are only for people.
 //!
-//! The `limiter` counts the lines that an outage multiplies, and all warnings of the human format
-//! after the start. The other lines, and all lines at the level `debug`, pass etcd's `sampler`.
+//! Two filters reduce repeated lines. The strict `limiter` applies to the lines that an outage
+//! causes for every request, and to all warnings of the human format after the start. The other
+//! lines, and all lines at the level `debug`, go through etcd's `sampler`.
 
 mod backups;
 pub mod human;
@@ -70,8 +71,9 @@ struct Logger {
 struct Queue {
     sampler: Sampler,
     limiter: Limiter,
-    /// Set for people, but only after the start. A start repeats a message for different subjects,
-    /// such as each flag without effect.
+    /// Whether every warning goes through the limiter. It is set in the human format, but only
+    /// after the start, because a start repeats a message for different subjects, such as each flag
+    /// without effect.
     limits_all_warnings: bool,
     lines: Vec<String>,
     bytes: usize,
@@ -207,7 +209,8 @@ impl Logger {
         let idle = |queue: &mut Queue| queue.lines.is_empty();
         loop {
             let queue = self.queue();
-            // The first line of a period is always written, and so wakes this thread.
+            // An idle limiter needs no timeout: the first line of a new period is always written,
+            // and so wakes this thread.
             if queue.limiter.is_idle() {
                 drop(self.changed.wait_while(queue, idle));
             } else {
@@ -218,7 +221,8 @@ impl Logger {
         }
     }
 
-    /// Queues a line for each period of the limiter that `end` ends with lines left out.
+    /// Ends periods of the limiter by calling `end`. For each that has suppressed lines, it queues
+    /// a line that says how many.
     fn report_left_out(&self, end: impl FnOnce(&mut Limiter) -> Vec<LeftOut>) {
         let ended = end(&mut self.queue().limiter);
         for left_out in ended {
@@ -314,7 +318,7 @@ pub fn is_human() -> bool {
     LOGGER.get().is_some_and(|log| log.format == LogFormat::Human)
 }
 
-/// Writes a summary where [`tell`] would write.
+/// Writes the summary of the start, if the lines of [`tell`] are written.
 pub fn summarize(summary: impl FnOnce() -> Summary) {
     if let Some(log) = LOGGER.get().filter(|_| tells_people()) {
         log.push(log.style.summary(&summary()));
@@ -378,7 +382,8 @@ pub fn slow_fields(took: Duration, expected: Duration) -> Fields {
     vec![("took", text(took)), ("expected-duration", text(expected))]
 }
 
-/// `describe` returns the caller and the fields. It runs only for a line that is not left out.
+/// Queues a line, unless it is filtered out. `describe` returns the caller and the fields, and runs
+/// only for a line that is written.
 fn enqueue(head: Head<'_>, module: &str, describe: impl FnOnce() -> (String, Fields)) {
     let Head { level, audience, logger, .. } = head;
     let Some(log) = LOGGER.get().filter(|log| log.shows(level, audience)) else { return };

@@ -15,7 +15,8 @@ static NAMES: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 pub fn name_member(id: String, name: &str) {
     let mut names = names();
     if names.len() >= LOG_MEMBER_NAMES_MAX {
-        // The current members are named again at the next change of the member list.
+        // Clearing the full map is safe: the current members are named again at the next change of
+        // the member list.
         names.clear();
     }
     names.insert(id, name.to_owned());

@@ -123,7 +123,8 @@ impl UnixAccess {
                 Err(_) if *directory == data_dir => (self.own_uid, 0o700),
                 Err(_) => return false,
             };
-            // Only the owner may enter. An ACL for another user would set the group's bit.
+            // Only the owner may enter if group and others lack the execute bit. An ACL for another
+            // user would set the group's bit.
             let needs_entry = |id: &Id| ![Id::User(owner), Id::User(ROOT)].contains(id);
             mode & 0o011 == 0 && self.rules.keys().any(needs_entry)
         };

@@ -11,13 +11,15 @@ use crate::config::Config;
 use crate::config::notice::{Audience, Notice};
 use crate::log;
 
-/// Twice the alarm's margin below the limit.
+/// The resident size from which freed memory is returned to the system at once. It is twice as far
+/// below the memory limit as the NOSPACE alarm.
 static PURGE_FROM_BYTES: AtomicU64 = AtomicU64::new(u64::MAX);
 /// Whether the limit is the machine's RAM.
 static IS_SHARED: AtomicBool = AtomicBool::new(false);
 
-/// The limit for the replicas to keep: that of the control group, or else the machine's RAM. The
-/// quota is no such limit, because it counts shared values in full.
+/// The memory limit that the replicas must stay within: that of the control group, or else the
+/// machine's RAM. The quota cannot serve as this limit, because it counts values that share their
+/// bytes in full.
 #[must_use]
 pub fn of_process(config: &Config) -> Option<MemoryLimit> {
     process::memory_bytes().inspect(|bytes| note(*bytes)).map(|bytes| within(config, bytes))
@@ -42,7 +44,7 @@ pub fn purge_in_background(limit: Option<Arc<MemoryLimit>>) {
     let _no_thread = process::purge_in_background(keep);
 }
 
-/// What the memory budget follows.
+/// The function with which the memory budget measures the process, to derive its size.
 pub fn measure(limit: Arc<MemoryLimit>) -> Measure {
     Box::new(move || Memory {
         limit_bytes: limit.limit_bytes(),
@@ -58,8 +60,8 @@ pub fn notice(config: &Config) -> Option<Notice> {
     notice_for(config, process::group_memory_limit_bytes()?)
 }
 
-/// The least limit under which a store with this stored size and number of keys takes writes.
-/// `configured_budget` is `--memory-budget`.
+/// The smallest memory limit under which a store with this stored size and number of keys accepts
+/// writes. `configured_budget` is `--memory-budget`.
 #[must_use]
 pub fn least_bytes(stored_bytes: u64, keys: u64, configured_budget: u64) -> u64 {
     let (counted, mut limit) = (MemoryLimit::counted_bytes(stored_bytes, keys), 0);
@@ -129,7 +131,9 @@ mod tests {
     use super::*;
     use crate::config::tests::{expect_run, load_args};
 
-    /// Small stores, where the budget counts as at most half, and large ones, where it grows.
+    /// `least_bytes` is enough for a store to accept writes, and 4 MiB less is not. This covers
+    /// small stores, where the budget counts as at most half, and large ones, where the default
+    /// budget grows with the limit.
     #[test]
     fn the_least_limit_takes_writes_and_a_lower_one_does_not() {
         for (mib, budget) in [(40, 0), (155, 0), (155, 1 << 30), (8000, 0), (8000, 1 << 27)] {

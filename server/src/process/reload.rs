@@ -139,8 +139,9 @@ impl Reloader {
             } else if watch.failure.is_none() || !watch.retries {
                 continue;
             }
-            // A failure is retried without a change, because its cause may be EMFILE or EIO. What
-            // is read only on request is not: it may be half edited.
+            // A failed load is retried even if the files have not changed, because its cause may be
+            // EMFILE or EIO. Files that are loaded only on request are not retried, because they
+            // may be half edited.
             due.push((watch, found));
         }
         if !due.is_empty() {
@@ -153,7 +154,8 @@ impl Reloader {
 }
 
 impl Watch {
-    /// Loads the files if they stay as `found`. Otherwise the next poll sees the difference.
+    /// Loads the files, unless their versions differ from `found` before or after the load. In that
+    /// case the next poll sees the change and tries again.
     fn reload(&mut self, found: Vec<Option<FileVersion>>) {
         if versions(&self.files) != found {
             return;

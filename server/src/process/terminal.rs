@@ -55,7 +55,8 @@ impl Terminal {
     }
 
     fn await_loss(&self) {
-        // The end of a session's leader takes the terminal away without any event to wait for.
+        // This polls, because the exit of a session's leader takes the terminal away without any
+        // event to wait for.
         while !is_lost() {
             if let Some(is_in_foreground) = is_in_foreground() {
                 self.state().is_in_foreground = is_in_foreground;

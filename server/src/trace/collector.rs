@@ -36,7 +36,8 @@ pub struct Collector {
     tls: TlsFlags,
     headers: Vec<(String, String)>,
     idle: Option<Connection>,
-    /// On the latest connection. Its limit bounds all memory that a collector can take.
+    /// The bytes received on the latest connection. Their limit bounds the memory that a collector
+    /// can make us use.
     received_bytes: usize,
 }
 

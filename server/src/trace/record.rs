@@ -1,4 +1,5 @@
-//! What a shard hands to the exporter for each sampled call. It has no place for a value.
+//! What a shard hands to the exporter for each sampled call. It has no field for a key's value, so
+//! values are never exported.
 
 use std::sync::Arc;
 

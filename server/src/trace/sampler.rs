@@ -33,7 +33,8 @@ impl Tracer {
         Arc::new(Tracer { queue: exporter.queue.clone(), keyspace: keyspace.into(), rate })
     }
 
-    /// Decides on a call whose metadata `field` looks up. As in etcd, a valid parent decides alone.
+    /// Decides whether to sample a call. `field` looks up its metadata. As in etcd, a valid
+    /// `traceparent` decides by its flag alone, regardless of the rate.
     #[cold]
     pub fn sample<'a>(
         &self,

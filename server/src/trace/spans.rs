@@ -84,7 +84,8 @@ fn add_spans(record: &Record, spans: &mut Vec<Span>) {
     spans.push(call);
 }
 
-/// Each `RandomState` has another secret key. An id from a shard's generator would show its state.
+/// A random span or trace id, from the secret key that each `RandomState` has. A shard's generator
+/// is not used, because exported ids would reveal its state.
 fn random_id() -> [u8; 8] {
     RandomState::new().hash_one(0).max(1).to_be_bytes()
 }

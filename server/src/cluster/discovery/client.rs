@@ -140,7 +140,7 @@ fn exchange(
     }
     connection.set_token(token);
     connection.use_for_one_call();
-    // As a stream, so that a missing or incomplete message shows.
+    // Read the response as a stream, so that a missing or incomplete message is noticed.
     connection.stream_responses();
     connection.call(&header_block(path), request);
     let (start, mut responses, mut size) = (Instant::now(), Vec::new(), 0);
@@ -210,7 +210,8 @@ mod tests {
         [first, frame(kind::CONTINUATION, flag::END_HEADERS, &block[3..])].concat()
     }
 
-    /// Padding is dropped, and no part of a response passes for the whole.
+    /// The padding of frames is ignored, and a truncated response is never taken for a complete
+    /// one.
     #[test]
     fn responses_are_read_and_broken_ones_refused() {
         let data = frame(kind::DATA, flag::PADDED, &[2, 0, 0, 0, 0, 1, b'x', 0, 0]);

@@ -100,7 +100,7 @@ fn register(client: &mut Client<'_>, key: &str, value: &str) -> Result<(), Strin
 fn cluster(members: &[KeyValue]) -> Result<InitialCluster, String> {
     let values: Vec<_> = members.iter().map(|one| String::from_utf8_lossy(&one.value)).collect();
     let text = values.join(",");
-    // Members of one name would be taken for one member with several URLs.
+    // Two members with the same name would be mistaken for one member with several URLs.
     let mut names = BTreeSet::new();
     if !values.iter().all(|value| names.insert(value.split('=').next())) {
         return Err(format!(

@@ -29,7 +29,8 @@ impl SocketDialer {
         SocketDialer { io: io.clone(), resolver: Resolver::default(), handshakes }
     }
 
-    /// Starts again if the name moves meanwhile, because its old address may be silent.
+    /// Connects to `url`. If its host name resolves to a new address meanwhile, the attempt starts
+    /// over, because the old address may never answer.
     async fn connect(&self, url: &Url) -> io::Result<Stream> {
         let attempt = async || connect_any(&self.io, &self.addresses(url).await?).await;
         if let BindAddress::Tcp(host, _) = url.bind_address()
@@ -167,8 +168,8 @@ mod tests {
         });
     }
 
-    /// etcd's `unix://name:port` is a file of that name. An IPv6 address keeps its zone. An
-    /// invalid URL gets a next step.
+    /// URLs map to the right addresses: etcd's `unix://name:port` is a file of that name, and an
+    /// IPv6 address keeps its zone. The error for an invalid URL says how to fix it.
     #[test]
     fn urls_map_to_addresses() {
         run(|io| async move {

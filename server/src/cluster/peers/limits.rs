@@ -10,7 +10,7 @@ use crate::limits::REQUEST_LINE_BYTES_MAX;
 pub const LOOKUPS_MAX: usize = 16;
 /// How long a dial waits for the first lookup of a name. A later result serves the next dial.
 pub const FIRST_LOOKUP_WAIT_MAX: Duration = Duration::from_secs(30);
-/// How long it waits for a name whose previous lookup has failed.
+/// How long a dial waits for the new lookup of a name whose previous lookup has failed.
 pub const LOOKUP_WAIT_MAX: Duration = Duration::from_millis(50);
 /// Host names whose latest result one shard keeps. One more clears them all.
 pub const NAMES_MAX: usize = 1024;

@@ -1,5 +1,5 @@
-//! Delivers peer connections, and the notes between keyspaces, to each keyspace's `Network`, on
-//! whichever shard is its home.
+//! Delivers peer connections, and the messages (*notes*) between the keyspaces of this process, to
+//! each keyspace's `Network`, on whichever shard is its home.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -67,12 +67,14 @@ impl Networks {
         self.local.get(keyspace).expect("the keyspace lives on this shard").clone()
     }
 
-    /// Whether the default keyspace lives on this shard, as the peer port does, and admits etcd.
+    /// Whether connections from etcd members are accepted: the default keyspace must live on this
+    /// shard, as the peer port does, and must admit etcd members.
     pub(super) fn admits_etcd(&self) -> bool {
         self.local.get(DEFAULT_NAME).is_some_and(|network| network.admits_etcd())
     }
 
-    /// Sets what answers the peer port's ordinary routes on a connection from etcd.
+    /// Sets the handler for the peer port's ordinary HTTP routes, for requests that arrive on a
+    /// connection from an etcd member.
     pub(super) fn set_routes(&self, routes: Option<Routes>) {
         if let Some(network) = self.local.get(DEFAULT_NAME) {
             network.set_routes(routes);
@@ -94,8 +96,8 @@ impl Networks {
         }
     }
 
-    /// Carries the notes of a keyspace of this shard: those of `default` to all other keyspaces,
-    /// and any other's to `default`.
+    /// Delivers the notes that the keyspace `from` of this shard sends. Those of `default` go to
+    /// all other keyspaces, and those of any other keyspace go to `default`.
     pub async fn carry_notes(self: Rc<Self>, from: String) {
         let names = self.local.keys().chain(self.remote.keys());
         let is_recipient = |name: &&String| (*name == DEFAULT_NAME) != (from == DEFAULT_NAME);

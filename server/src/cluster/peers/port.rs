@@ -91,7 +91,8 @@ impl PeerPort {
     pub fn accept(self: &Rc<Self>, accepted: Accepted) {
         let mut unidentified = self.unidentified.borrow_mut();
         unidentified.retain(|task| !task.is_finished());
-        // A peer sends its greeting at once, so idle connections cannot lock it out.
+        // At the limit, drop the oldest unidentified connection. A peer sends its greeting at once,
+        // so idle connections cannot lock it out.
         if unidentified.len() >= UNIDENTIFIED_MAX
             && let Some(oldest) = unidentified.pop_front()
         {
@@ -115,7 +116,9 @@ impl PeerPort {
                     .deliver(Message::Connection { keyspace, socket, session, from })
                     .await;
             }
-            // etcd sends all kinds of requests over one connection.
+            // etcd sends both ordinary requests and those of its peer protocol over one connection.
+            // So while etcd members are admitted, every HTTP/1 connection goes to the code for
+            // etcd's protocol.
             Some(Caller::Http1) if !self.networks.admits_etcd() => self.serve_http(accepted).await,
             Some(Caller::Http2) => self.serve_http(accepted).await,
             Some(Caller::Etcd | Caller::Http1) => self.networks.deliver_etcd(accepted),

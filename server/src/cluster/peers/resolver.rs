@@ -46,7 +46,8 @@ impl Resolver {
         io.timeout(time_max, self.resolve(io, host)).await;
     }
 
-    /// Ends only if the running lookup of `host` finds an address that the previous one has not.
+    /// Completes only if the running lookup of `host` finds an address that the previous lookup did
+    /// not have. Otherwise it stays pending for ever.
     pub async fn moved(&self, io: &Io, host: &str) {
         let known = self.results.borrow().get(host).cloned().and_then(Result::ok);
         let known = known.filter(|_| self.waiting.borrow().contains_key(host));
@@ -133,7 +134,8 @@ mod tests {
 
     static ANSWERS: OnceLock<Mutex<Receiver<Lookup>>> = OnceLock::new();
 
-    /// The result that no caller has waited for serves the next one, also if it is a failure.
+    /// While a lookup hangs, callers get the previous result. When it ends, its result is kept for
+    /// the next caller, even if it is a failure.
     #[test]
     fn the_previous_result_serves_while_a_lookup_hangs() {
         let (name_server, answers) = channel();

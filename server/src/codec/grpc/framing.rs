@@ -270,7 +270,8 @@ where
     decode(sanitize::<T>(bytes, mode)?, mode)
 }
 
-/// The first step of [`unmarshal`], after which the caller can tell what decoding would take.
+/// The first step of [`unmarshal`]: checks the encoding, after which the caller can estimate the
+/// memory that decoding would take.
 ///
 /// # Errors
 /// As [`unmarshal`].

@@ -1,8 +1,9 @@
 //! The receive windows: how much the client may send, and when it gets more credit.
 //!
-//! Credit normally returns as payload is consumed. For a large message it is advanced, and the
-//! consumed bytes then repay that advance. While the windows are *narrow*, the client is told that
-//! a stream's window is smaller than the one that is enforced, so no acknowledgement is awaited.
+//! Credit normally returns as payload is consumed. For a large message it is granted in advance,
+//! and the consumed bytes then repay that advance. To save memory, the streams' windows can be made
+//! *narrow*: the client is told a smaller window, but the normal one is still enforced, so there is
+//! no need to wait for the client to acknowledge the change.
 
 use super::Http2;
 use super::frame::{self, StreamId, setting};
@@ -73,8 +74,8 @@ impl Http2 {
         }
     }
 
-    /// How much is missing of the first `size` payload bytes of a stream. This counts the frames
-    /// whose events the caller has yet to handle, as the window does.
+    /// How many of the first `size` payload bytes of a stream have not arrived yet. Like the
+    /// window, this counts a frame as arrived even if the caller has yet to handle its event.
     #[must_use]
     pub fn missing_payload(&self, id: StreamId, size: usize) -> usize {
         let received = self.streams.get(&id).map_or(0, |stream| stream.received);
@@ -116,7 +117,8 @@ impl Http2 {
     pub fn narrow_windows(&mut self) {
         self.is_narrow = true;
         self.send_initial_window(NARROW_WINDOW_BYTES);
-        // A stream could otherwise be left without a window and without a reason to get credit.
+        // Return all credit that is owed. Otherwise a stream could be left with an empty window,
+        // and with no further data to trigger a WINDOW_UPDATE.
         for id in self.stream_ids() {
             self.return_stream_credit(id, 0);
         }
@@ -133,7 +135,8 @@ impl Http2 {
         self.output.write_small(|out| frame::put_settings(out, &settings));
     }
 
-    /// By how much the client's view of a stream's window is below ours.
+    /// By how much the stream window that the client was told is smaller than the one that we
+    /// enforce.
     fn narrowing(&self) -> i64 {
         if self.is_narrow { i64::from(STREAM_WINDOW_BYTES - NARROW_WINDOW_BYTES) } else { 0 }
     }

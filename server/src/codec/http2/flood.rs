@@ -15,7 +15,7 @@ use crate::limits::{
 pub struct FloodGuard {
     resets: TokenBucket,
     idle_frames: TokenBucket,
-    /// Frames that the client may send in reaction to ours.
+    /// How many more frames the client may send in reaction to ours, without using up tokens.
     reactions: u32,
 }
 
@@ -50,8 +50,9 @@ impl FloodGuard {
         is_earned || self.idle_frame(now)
     }
 
-    /// Allows reactions to a sent frame: window updates and bandwidth-estimation pings after data,
-    /// and frames that were on their way when we ended their stream.
+    /// Records a sent frame, which entitles the client to a few frames in reaction: window updates
+    /// and bandwidth-estimation pings after data, and frames that were on their way when we ended
+    /// their stream.
     pub fn sent_frame(&mut self) {
         self.reactions = (self.reactions + REACTIONS_PER_SENT_FRAME).min(REACTIONS_MAX);
     }

@@ -8,7 +8,8 @@ use crate::limits::{COPIED_PAYLOAD_BYTES_MAX, OUTPUT_SLICES_MAX, OUTPUT_TAIL_BYT
 
 /// The coalescing buffer grows by this much at a time.
 const TAIL_BYTES: usize = 4 * 1024;
-/// A larger one is freed once it is empty, because an idle connection is not charged for it.
+/// A larger coalescing buffer is freed once it is empty, because an idle connection is not charged
+/// for it.
 const TAIL_KEPT_BYTES_MAX: usize = 2 * TAIL_BYTES;
 /// An upper bound for the size of most small writes.
 const SMALL_BYTES: usize = 256;

@@ -422,7 +422,8 @@ impl Http2 {
         Ok(())
     }
 
-    /// Makes the client queue further calls instead of having them refused.
+    /// Tells the client the hard limit on streams, so that it queues further calls instead of
+    /// having them refused.
     #[cold]
     fn advertise_stream_limit(&mut self) {
         let limit = u32::try_from(STREAMS_PER_CONNECTION_MAX).expect("a stream id has 31 bits");

@@ -18,8 +18,8 @@ type Caller = (IpAddr, Option<CertificateDer<'static>>);
 #[derive(Default)]
 pub(super) struct Lookups {
     running: Cell<usize>,
-    /// The claims that lookups have confirmed, and when. A lookup may take longer than the peer
-    /// waits, and then its next attempt finds the result here.
+    /// The addresses and certificates that lookups have confirmed, and when. A lookup may take
+    /// longer than the peer waits, and then its next attempt finds the result here.
     admitted: RefCell<Vec<(Caller, MonoTime)>>,
 }
 

@@ -11,9 +11,10 @@ use crate::net::tls::{Side, Sni, Tls, mask_server_name};
 pub(super) enum Hello {
     /// The session has seen this input, and has not responded yet.
     First(Vec<u8>),
-    /// A masked ClientHello got a HelloRetryRequest. This input waits for the rest of the next one.
+    /// A ClientHello whose server name was masked (see `tls::sni`) got a HelloRetryRequest. This
+    /// input is held back until the second ClientHello is complete, so that it can be masked too.
     Second(Vec<u8>),
-    /// The input needs no attention.
+    /// The ClientHello is done with, and further input goes straight to the session.
     Over,
 }
 
@@ -24,7 +25,8 @@ pub(super) fn new_session(tls: &Tls, side: Side, sni: Sni) -> Result<Box<Session
 }
 
 impl Hello {
-    /// As [`Session::receive`], but it may replace the session with one from `new_masked`.
+    /// Like [`Session::receive`]. If rustls refuses the server name, it replaces the session with
+    /// one from `new_masked`, and replays the input with the name masked.
     pub(super) fn receive(
         &mut self,
         session: &mut Box<Session>,

@@ -11,14 +11,15 @@ pub const CONNECTION_LIMIT_DIVISOR: usize = 4;
 pub const PEER_HANDSHAKES_MAX: usize = 64;
 /// Time allowed for a handshake, on the peer port including the address check and the first line.
 pub const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(30);
-/// How long a crowded client listener waits for the ClientHello.
+/// How long a client listener waits for the ClientHello while it is *crowded*, that is, has more
+/// than half of its allowed handshakes in progress.
 pub const CLIENT_HELLO_TIME_MAX: Duration = Duration::from_millis(500);
-/// How long it waits for the whole reply to each of its flights.
+/// How long a crowded client listener waits for the whole reply to each of its handshake flights.
 pub const CLIENT_REPLY_TIME_MAX: Duration = Duration::from_secs(1);
 /// How long a crowded peer listener waits for the ClientHello. It is short, so that the backlog
 /// drains before a peer gives up its attempt.
 pub const PEER_HELLO_TIME_MAX: Duration = Duration::from_millis(25);
-/// How long it waits for the whole reply to each of its flights.
+/// How long a crowded peer listener waits for the whole reply to each of its handshake flights.
 pub const PEER_REPLY_TIME_MAX: Duration = Duration::from_millis(250);
 /// Most bytes that a client may send before its handshake is complete.
 pub const INPUT_BYTES_MAX: usize = 128 * 1024;

@@ -51,7 +51,8 @@ pub(super) struct Rules {
     pub(super) side: Side,
     /// The certificate must name the address that it comes from.
     pub(super) checks_address: bool,
-    /// The address is also listed with a plaintext URL.
+    /// Whether plaintext connections are accepted too, because the same address is also listed with
+    /// a plaintext URL.
     pub(super) admits_plaintext: bool,
     /// Whether the decrypted bytes suffice to route the connection.
     pub(super) can_route: fn(&[u8]) -> bool,
@@ -81,7 +82,8 @@ struct Exchange<'a> {
     io: &'a Io,
     port: &'a Port,
     deadline: MonoTime,
-    /// Since when it is the client's turn, and how long a crowded listener waits for it.
+    /// When the server began to wait for the client's next flight, and how long it waits for it if
+    /// the listener is crowded with handshakes.
     turn: (MonoTime, Duration),
 }
 
@@ -145,7 +147,7 @@ impl Worker {
         }
         client.is_tls = true;
         client.common_name = tls::common_name(session.chain());
-        // This fails only while a send is pending, and each has been awaited.
+        // `detach` fails only while a send is pending, and every send has been awaited.
         let Ok(socket) = stream.detach() else { return Outcome::Silent };
         Outcome::Established(socket, Some(session), client)
     }
@@ -229,7 +231,8 @@ impl Exchange<'_> {
         until_cancelled(self.give_up(), poll).await.flatten()
     }
 
-    /// Completes when the client has used up its turn on a crowded listener, or all of its time.
+    /// Completes when the client is too slow: it has kept a crowded listener waiting for its next
+    /// flight, or the deadline of the whole handshake has passed.
     async fn give_up(&self) {
         let (since, patience) = self.turn;
         // A read completes at the next poll of the driver, even if its input is already there.
@@ -240,7 +243,7 @@ impl Exchange<'_> {
         }
     }
 
-    /// Starts the client's next turn.
+    /// Starts the timer for the client's next flight.
     fn await_reply(&mut self) {
         let patience = match self.port.rules.side {
             Side::Client => CLIENT_REPLY_TIME_MAX,

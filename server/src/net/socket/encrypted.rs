@@ -81,8 +81,8 @@ impl Encrypted {
         if let Err(error) = state.session.receive(input) {
             state.failure = Some(describe(&error));
         }
-        // Only alerts, of which rustls sends a bounded number. Its reply to a key update waits for
-        // the next write.
+        // The output here can only be alerts, of which rustls sends a bounded number, so it needs
+        // no backpressure. rustls's reply to a key update waits for the next write.
         let alerts = state.session.take_output();
         if !alerts.is_empty() {
             self.stream.write_without_waiting(alerts);

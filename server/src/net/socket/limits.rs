@@ -17,6 +17,7 @@ pub const SESSION_BYTES: usize = RECEIVE_BUFFER_BYTES + 6 * 1024;
 /// Capacity that the queue of unencrypted buffers keeps between writes.
 pub const QUEUE_CAPACITY: usize = 16;
 
-// A batch of the connection's writer ends with the frame that exceeds its limit.
+// One encryption step must cover a whole batch of the connection's writer, which can exceed its
+// limit by one frame.
 const _: () = assert!(ENCRYPT_BYTES_MAX >= OUTPUT_PENDING_BYTES_MAX + 2 * RECORD_BYTES_MAX);
 const _: () = assert!(ENCRYPT_BYTES_MAX.is_multiple_of(RECORD_BYTES_MAX));

@@ -27,7 +27,7 @@ impl Session {
     #[must_use]
     pub fn new(connection: impl Into<Connection>) -> Box<Session> {
         let mut connection = connection.into();
-        // `encrypt` limits the output.
+        // rustls needs no limit on its buffer, because `encrypt` limits the output.
         connection.set_buffer_limit(None);
         let plaintext = Vec::new();
         Box::new(Session { connection, plaintext, incomplete_bytes: 0, is_closed: false })

@@ -45,7 +45,8 @@ use verifier::{Trust, Verifier};
 pub struct Tls {
     client: Endpoint,
     peer: Endpoint,
-    /// An error matters only to a member that has no data yet.
+    /// The files for the discovery service. An error is kept instead of failing the start, because
+    /// it matters only to a member that has no data yet.
     discovery: Result<Endpoint, String>,
     checks_peer_addresses: bool,
 }
@@ -116,7 +117,8 @@ impl Tls {
             Some(Discovery::Service(service)) => Settings::of_discovery(service),
             _ => Ok(Settings::default()),
         };
-        // Discovery is over before anything is reloaded.
+        // The files for discovery need no watching, because discovery is over before anything is
+        // reloaded.
         let unwatched = |settings| Endpoint::load(settings, Protocol::default(), &Reloader::new());
         Ok(Tls {
             peer: endpoint(Side::Peer, peer)?,

@@ -56,8 +56,9 @@ impl Protocol {
         Ok(Protocol::with(names, security.min_version, security.max_version))
     }
 
-    /// The versions and suites for a process without a TLS listener, which no list may keep from
-    /// starting. It may still dial a peer, and then uses only TLS 1.3 if no listed suite is usable.
+    /// The versions and suites for a process without a TLS listener, which must start even if
+    /// `--cipher-suites` lists no usable suite. It may still dial a peer, and in that case uses
+    /// only TLS 1.3.
     pub fn for_dialing(security: &SecurityConfig) -> Protocol {
         let tls13 = |_| Protocol::with(&[], TlsVersion::Tls13, TlsVersion::Tls13);
         Protocol::new(security).unwrap_or_else(tls13)

@@ -33,7 +33,8 @@ pub fn ensure(chain: &Source, key: &Source, urls: &[&Url], years: u64) -> Result
         .map_err(|error| chain.error(&format!("{error}; give a certificate and a key instead")))?;
     let write = || {
         process::create_private_dir(chain.path.parent().unwrap_or(Path::new(".")))?;
-        // The certificate goes first and comes last, so that a crash leaves no mismatched pair.
+        // The certificate is removed first and written last, so that a crash leaves no mismatched
+        // pair.
         remove(&chain.path)?;
         remove(&key.path)?;
         process::write_text(&key.path, &secret)?;

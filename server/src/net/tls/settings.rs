@@ -130,7 +130,8 @@ impl Settings {
     }
 }
 
-/// The warning if a TLS listener admits others than the flags suggest, or than etcd would.
+/// A warning if a TLS listener admits different clients than the flags suggest, or than etcd would
+/// admit.
 pub fn access_notice(config: &Config, side: Side) -> Option<Notice> {
     let flags = side.flags(config);
     let is_self_signed = flags.auto_tls && flags.cert_file.is_none();
@@ -164,7 +165,9 @@ fn has_allowed_names(flags: &TlsConfig) -> bool {
     !flags.allowed_cns.is_empty() || !flags.allowed_hostnames.is_empty()
 }
 
-/// SRV records are not authenticated, and public CAs certify any host that a forged one names.
+/// The domain of SRV discovery. Without a CA file, a peer's certificate must also be valid for it:
+/// SRV records are not authenticated, so a forged one could name any host that has a certificate
+/// from a public CA.
 fn srv_domain(config: &Config) -> Option<String> {
     match &config.cluster.discovery {
         Some(Discovery::Srv { domain, .. }) => Some(domain.clone()),

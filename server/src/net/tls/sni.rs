@@ -148,7 +148,8 @@ impl Context for Restoring<Box<dyn Context>> {
         self.0.finish()
     }
 
-    /// rustls passes whole messages. If it did not, the handshake would fail at its Finished.
+    /// rustls passes whole messages, so the ClientHello is never split here. If it were, the
+    /// handshake would fail at the Finished message.
     fn update(&mut self, data: &[u8]) {
         self.0.update(&restore(data));
     }

@@ -26,7 +26,8 @@ fn any_number_of_calls_may_be_reset() {
     assert_eq!((http.ended_by(), http.streams_open()), (None, 0));
 }
 
-/// The same if the deadlines pass on both sides, so that the resets find the streams closed.
+/// A burst of resets is also tolerated if the deadlines pass on both sides, so that the server has
+/// already closed the streams.
 #[test]
 fn any_number_of_ended_calls_may_be_reset() {
     let (mut http, mut client) = connected();

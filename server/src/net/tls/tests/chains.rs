@@ -172,7 +172,7 @@ fn name_constraints_are_enforced() {
     }
 }
 
-/// A stranger cannot buy more signature checks with more certificates.
+/// A client cannot make the server check ever more signatures by sending more certificates.
 #[test]
 fn the_search_is_bounded() {
     let decoys: Vec<Issued> = (0..=SIGNATURE_CHECKS_MAX).map(|_| ca("decoy", None)).collect();

@@ -53,7 +53,8 @@ fn the_key_must_sign_the_handshake() {
     }
 }
 
-/// The lists apply to whom a member dials too, and even without a CA file.
+/// The lists of allowed names also apply to the peers that a member dials, and they apply even
+/// without a CA file.
 #[test]
 fn allowed_names_apply_in_both_directions() {
     let root = ca("root", None);
@@ -178,7 +179,8 @@ fn versions_and_suites_are_restricted() {
     assert_fails(Tls::check(&with(contradiction)), "--cipher-suites: none of");
 }
 
-/// IP addresses decide at once, DNS names later, and a certificate without either passes.
+/// A peer's address is checked at once against the IP addresses in its certificate, and after a
+/// lookup against the DNS names. A certificate with neither passes.
 #[test]
 fn a_peers_address_must_be_in_its_certificate() {
     let root = ca("root", None);
