@@ -68,7 +68,8 @@ impl Drop for Certificates {
 type Ca = CertifiedIssuer<'static, KeyPair>;
 
 fn issue() -> Result<(Ca, rcgen::Certificate, KeyPair), rcgen::Error> {
-    // Without a common name, a certificate cannot stand in for a token.
+    // The subject has no common name. With auth on, a server would take that as the user, instead
+    // of demanding a token.
     let subject = |organization: &str| {
         let mut name = DistinguishedName::new();
         name.push(DnType::OrganizationName, organization);

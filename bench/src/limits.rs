@@ -62,9 +62,10 @@ pub const POLL_TIME_MAX: Duration = Duration::from_millis(50);
 pub const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a run that ends early waits for the requests in flight.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
-/// An open loop gives up if its backlog has grown in this many consecutive seconds with responses.
+/// An open loop gives up if its backlog has grown in this many consecutive seconds in which the
+/// server did respond.
 pub const BEHIND_CHECKS: u32 = 3;
-/// The backlog that it must also have reached by then.
+/// An open loop with a growing backlog gives up only once it is also this far behind.
 pub const BEHIND_TIME_MIN: Duration = Duration::from_secs(2);
 /// A workload's latencies are recorded from one microsecond to one hour.
 pub const RECORDED_US_MAX: u64 = 3_600_000_000;
@@ -91,11 +92,13 @@ pub const WATCH_PUTS_AHEAD_MAX: usize = 100_000;
 pub const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 /// A probe has drifted if its highest median is more than this multiple of its lowest.
 pub const PROBE_DRIFT_MAX: u64 = 2;
-/// A smaller difference is no drift: it depends on whether two threads share a core.
+/// The medians must also differ by this much to count as drift. Smaller differences arise merely
+/// from whether two threads share a core.
 pub const PROBE_DRIFT_US_MIN: u64 = 50;
 /// The sleep between two reads of the probe for stalls.
 pub const STALL_PROBE_INTERVAL: Duration = Duration::from_millis(10);
-/// Stalls disturb a window above this share of it. At twice as much they would decide its p99.
+/// A measured window counts as disturbed if the machine stalled for more than this percentage of
+/// it. At twice as much, the stalls would decide its p99.
 pub const STALLED_PERCENT_MAX: f64 = 0.5;
 /// The most attempts at one run. A server that overloads the disk itself never has a calm one.
 pub const STALL_ATTEMPTS_MAX: usize = 3;
@@ -132,7 +135,7 @@ pub const KUBE_CALLS_MAX: usize = 4096;
 pub const KUBE_BACKLOG_MAX: u64 = 5_000_000;
 /// The calls in flight while the objects are stored.
 pub const KUBE_FILL_CALLS: std::ops::RangeInclusive<usize> = 4..=512;
-/// Their number grows while they complete within this time.
+/// The number of those calls in flight grows while they complete within this time.
 pub const KUBE_FILL_LATENCY: Duration = Duration::from_millis(50);
 /// The passes in which the stored objects must come to match the client's state.
 pub const KUBE_FILL_PASSES_MAX: usize = 4;
@@ -159,13 +162,15 @@ pub const RECORDING_RESOURCES_MAX: usize = 4096;
 pub const RECORDING_NAME_BYTES_MAX: usize = 63;
 /// The longest line of a recording.
 pub const RECORDING_LINE_BYTES_MAX: u64 = 64 << 20;
-/// A revision with more changes and copies becomes several writes, so that each fits into a line.
+/// A revision with more changes and copied byte ranges than this is recorded as several writes, so
+/// that each fits into a line.
 pub const RECORD_WRITE_PARTS_MAX: usize = 400_000;
-/// The most copies in one value. The rest of it counts as new.
+/// The most byte ranges of one value that are recorded as copies from earlier values. The rest of
+/// the value counts as new.
 pub const RECORD_COPIES_MAX: usize = 16_384;
 /// The memory for the names of the live keys: about ten million of Kubernetes.
 pub const RECORD_KEYS_BYTES_MAX: usize = 2 << 30;
-/// The last values of a resource among which a similar one is looked for.
+/// How many recent values of a resource the recorder searches for one that resembles a new value.
 pub const RECORD_CANDIDATES_MAX: usize = 256;
 /// The most keys in a page of the listing. Their sizes are not known in advance.
 pub const RECORD_PAGE_KEYS_MAX: usize = 100;
@@ -185,7 +190,7 @@ pub const RECORD_SILENCE_MAX: Duration = Duration::from_secs(2);
 pub const REPLAY_SPEEDS: std::ops::RangeInclusive<f64> = 0.01..=1_000_000.0;
 /// The unfinished writes of a replay take at most this much memory. Later ones stay in the file.
 pub const REPLAY_BACKLOG_BYTES_MAX: usize = 256 << 20;
-/// The same while the keys are stored.
+/// The memory limit for the unfinished writes while a replay stores its initial keys.
 pub const REPLAY_FILL_BYTES_MAX: usize = 512 << 10;
 /// The shortest time between two compactions, whatever the speed.
 pub const REPLAY_COMPACTION_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -196,15 +201,17 @@ pub const REPLAY_COMPACTION_INTERVAL_MIN: Duration = Duration::from_secs(1);
 pub const TAIL_SCALES: std::ops::RangeInclusive<f64> = 0.0001..=25.0;
 /// A server counts as stalled only after this time, since a job can be a single long call.
 pub const TAIL_CALL_TIME_MAX: Duration = Duration::from_secs(120);
-/// The quiet client's calls in flight: those of eight seconds, and fewer than etcd refuses.
+/// The most calls in flight of the quiet client: eight seconds' worth, and below the number at
+/// which etcd refuses writes.
 pub const TAIL_QUIET_CALLS_MAX: usize = 4000;
 /// The transactions in flight while the store is filled.
 pub const TAIL_FILL_CLIENTS: usize = 8;
-/// The attempts at each of them.
+/// The most attempts at each transaction of the fill.
 pub const TAIL_FILL_PASSES_MAX: usize = 4;
 /// A member is idle if it uses no more CPU than this during a check, whose scrape takes some too.
 pub const TAIL_IDLE_CPU_MAX: Duration = Duration::from_millis(12);
-/// One check takes `--duration` divided by this: 200 ms by default.
+/// Before each job, `tail` waits for the members to be idle. One check of that takes `--duration`
+/// divided by this: 200 ms by default.
 pub const TAIL_SETTLE_INTERVAL_DIVISOR: u32 = 15;
 /// A job begins after this many checks at the latest.
 pub const TAIL_SETTLE_CHECKS_MAX: u32 = 75;

@@ -118,7 +118,7 @@ fn main() -> ExitCode {
     server::launcher::exec_if_launcher();
     let matches = match flags::matches(&command(), std::env::args_os().collect()) {
         Ok(matches) => matches,
-        // The error quotes an argument that clap cannot place.
+        // The error may quote an unexpected argument, which could be a URL with a password.
         Err(error) if error.use_stderr() && error.to_string().contains('@') => {
             eprint!("{}", report::without_url_passwords(&error.to_string()));
             return ExitCode::from(2);

@@ -20,7 +20,7 @@ pub struct Stalls(Arc<Mutex<Findings>>);
 
 #[derive(Default)]
 struct Findings {
-    /// True while there is a probe, but has been no window.
+    /// True if the probe runs, but no window has been measured yet.
     is_unused: bool,
     /// The sum of all stalls so far.
     stalled: Duration,
@@ -121,7 +121,7 @@ impl Drop for Window {
     fn drop(&mut self) {
         let mut findings = self.stalls.findings();
         let share = (findings.stalled - self.stalled_before).div_duration_f64(self.begin.elapsed());
-        // A stall can begin before the window.
+        // The share can exceed 100 %, because a stall can begin before the window.
         findings.worst_percent = findings.worst_percent.max(100.0 * share).min(100.0);
     }
 }

@@ -15,16 +15,18 @@ use serde::Serialize;
 pub const PARAMETER: &str = "values";
 
 const WORD_BYTES: usize = 16;
-/// The pool fits into the first-level cache.
+/// The size of [`POOL`], chosen to fit into the first-level cache.
 const POOL_WORDS: usize = 1024;
-/// The part of a similar value that an update changes, in runs of about this size, up to a limit.
+/// An update of a similar value changes this percentage of it, in at most `CHANGED_RUNS_MAX` byte
+/// ranges of about `CHANGED_RUN_BYTES`.
 const CHANGED_PERCENT: usize = 3;
 const CHANGED_RUN_BYTES: usize = 50;
 const CHANGED_RUNS_MAX: usize = 8;
-/// Every third run of an object is longer or shorter, by up to this part of it.
+/// Every third of the [`Runs`] in an object varies in length, by up to its size divided by this.
 const RUN_SPREAD_DIVISOR: usize = 8;
 
-/// Random words. Each process has others, so that two runs share nothing either.
+/// The random words that all values are made from. Each process has different ones, so that the
+/// values of two benchmark runs share nothing either.
 static POOL: LazyLock<Vec<u128>> =
     LazyLock::new(|| std::iter::repeat_with(|| fastrand::u128(..)).take(POOL_WORDS).collect());
 static FRESH_SEEDS: AtomicU64 = AtomicU64::new(0);
@@ -57,11 +59,13 @@ struct Runs {
     share: usize,
 }
 
-/// As on a real control plane, a pod of 11 KB is a patch of 287 B against its last version, and of
-/// 440 B against another pod of its ReplicaSet. A run costs a patch about 5 B beside its bytes.
+/// Tuned to a real control plane: a pod of 11 KB differs by a patch of 287 B from its last version,
+/// and of 440 B from another pod of its ReplicaSet. Each differing byte range adds about 5 B to a
+/// patch.
 pub const POD: Likeness =
     Likeness { own: Runs { count: 6, share: 110 }, changing: Runs { count: 8, share: 220 } };
-/// The same for a node lease: 34 B and 101 B of 480 B.
+/// Tuned likewise: a node lease of 480 B differs by a patch of 34 B from its last version, and of
+/// 101 B from another node's.
 pub const NODE_LEASE: Likeness =
     Likeness { own: Runs { count: 3, share: 1140 }, changing: Runs { count: 2, share: 340 } };
 /// An estimate: a node has its own names, addresses and ids, and a report changes a few times.

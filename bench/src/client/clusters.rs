@@ -22,7 +22,8 @@ pub enum Relation {
     Same,
     /// They belong to two clusters.
     Different,
-    /// The servers have refused the tests, or have passed those that cannot prove sameness.
+    /// The servers have refused the tests, or have passed only those that can prove a difference
+    /// but not sameness.
     Unknown,
 }
 
@@ -66,7 +67,9 @@ impl Contact {
         }
     }
 
-    /// In one cluster, no linearizable read has a lower revision than the read before it.
+    /// Whether reads that alternate between the two endpoints see the revision fall. That proves
+    /// two clusters, because in one cluster no linearizable read has a lower revision than the read
+    /// before it.
     fn revisions_go_back(&mut self, other: &mut Contact) -> Option<bool> {
         Some(![self.revision()?, other.revision()?, self.revision()?].is_sorted())
     }
@@ -77,8 +80,9 @@ impl Contact {
         Some(response.header?.revision)
     }
 
-    /// Grants a lease without keys here, and revokes it there. Its ID is random, because the IDs
-    /// that two servers with the same member ID choose could collide with a user's lease.
+    /// Tests for one cluster by granting a lease without keys on this endpoint and revoking it on
+    /// the other. Its ID is random, because the IDs that two servers with the same member ID choose
+    /// could collide with a user's lease.
     fn share_a_lease(&mut self, other: &mut Contact) -> Option<Relation> {
         let id = fastrand::i64(1..);
         let grant = LeaseGrantRequest { ttl: CLUSTER_CHECK_LEASE_TTL_S, id };

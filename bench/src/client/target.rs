@@ -167,7 +167,8 @@ fn endpoints(settings: &mut Settings) -> io::Result<Vec<Endpoint>> {
     Ok(endpoints)
 }
 
-/// Prefers an endpoint that was given, since the client URLs may not be reachable from here.
+/// Returns the leader's endpoints. It prefers an endpoint that was given, since the advertised
+/// client URLs may not be reachable from here.
 fn leader(target: &Target, settings: &mut Settings) -> io::Result<Vec<Endpoint>> {
     let mut leader = 0;
     for (index, endpoint) in target.endpoints.iter().enumerate() {

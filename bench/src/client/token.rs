@@ -31,7 +31,8 @@ impl Token {
     }
 }
 
-/// Returns `None` for a simple token, and if the clocks differ so much that a JWT looks expired.
+/// Returns half of a JWT's remaining lifetime. Returns `None` for a simple token, and if the clocks
+/// differ so much that a JWT looks expired.
 fn time_to_renewal(token: &str, now: SystemTime) -> Option<Duration> {
     let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
     let expiry_s = serde_json::from_slice::<serde_json::Value>(&claims).ok()?["exp"].as_u64()?;

@@ -225,7 +225,8 @@ mod tests {
         }
     }
 
-    /// A conversion has a time limit for one size only.
+    /// The two default sizes have nine targets and not ten, because the conversion has a time limit
+    /// for only one size.
     #[test]
     fn the_default_sizes_have_nine_targets() {
         let mut results = Results::default();

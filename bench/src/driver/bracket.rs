@@ -1,21 +1,23 @@
 //! Chooses the size of each trial of a search, from the verdicts so far. A size is a number of
 //! nodes, or a rate.
 //!
-//! The size grows until a trial misses, and is then bisected. One trial decides nothing that
-//! matters: a size counts as missed after two misses, and the result needs two passes. One
-//! disturbance can cause two misses in a row, so the size above the result is tried again at the
-//! end, until it has missed three times or has held in most of its trials.
+//! A trial *holds* if it passes, and *misses* if it fails. The size grows until a trial misses, and
+//! is then bisected. No single trial is decisive: a size counts as missed after two misses, and the
+//! result must hold twice. One disturbance can cause two misses in a row, so the size above the
+//! result is tried again at the end, until it has missed three times or has held in most of its
+//! trials.
 
 use std::collections::BTreeMap;
 
 use super::whole;
 
-/// The search ends when the smallest missed size is at most this factor above the largest held.
+/// The search ends when the smallest size that failed is at most this factor above the largest that
+/// passed.
 const PRECISION: f64 = 1.1;
 /// Up to this size a step multiplies by four. Above it, a trial that is far too large costs
 /// so much time that a step only doubles.
 const QUADRUPLING_SIZE_MAX: u64 = 64_000;
-/// The equal verdicts that settle a size.
+/// How many trials of a size must agree before its verdict counts.
 const CONFIRMATIONS: u32 = 2;
 
 /// The verdicts of a search.

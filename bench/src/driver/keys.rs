@@ -76,7 +76,7 @@ impl Keys {
                     run.warnings.push(format!("the final compaction failed: {error}"));
                 }
             }
-            // The server has refused the writes too.
+            // No warning is needed: the server has refused the writes too, so no keys are left.
             (None, Some(error))
                 if !has_success && Status::of(&error).is_some_and(Status::is_permanent) => {}
             (None, error) => run.warnings.extend(error.map(|error| {
@@ -106,7 +106,8 @@ impl Keys {
     }
 }
 
-/// Sets the variable, because etcdctl refuses `--endpoints` beside an exported `ETCDCTL_ENDPOINTS`.
+/// The etcdctl command that removes the keys by hand. It sets `ETCDCTL_ENDPOINTS`, because etcdctl
+/// refuses `--endpoints` if that variable is exported.
 fn removal_command(target: &Target, prefix: &str) -> String {
     let [endpoints, prefix] = [&target.label(), prefix].map(shell_word);
     format!("ETCDCTL_ENDPOINTS={endpoints} etcdctl del --prefix -- {prefix}")
@@ -147,7 +148,8 @@ pub fn delete_prefix(target: &Target, prefix: &str) -> io::Result<()> {
     }
 }
 
-/// kine deletes only through the transaction that kube-apiserver sends.
+/// Deletes the keys of a page one by one, for kine, which deletes only through the transaction that
+/// kube-apiserver sends.
 fn delete_each(target: &Target, page: &RangeResponse) -> io::Result<()> {
     let deletes = page.kvs.iter().map(|kv| {
         let key = String::from_utf8_lossy(&kv.key).into_owned();

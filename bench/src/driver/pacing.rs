@@ -42,7 +42,7 @@ pub enum WhenBehind {
     CatchUp,
     /// It skips those that are overdue by more than this.
     Skip(Duration),
-    /// It sends them, but gives up if it is behind by this much, or ever further.
+    /// It sends them, but gives up if it is behind by this much, or keeps falling further behind.
     GiveUp(Duration),
 }
 
@@ -64,7 +64,7 @@ pub enum Tag {
 
 /// The requests of a workload.
 pub trait Requests {
-    /// Names the operations. The first is the headline.
+    /// Names the operations. The first is the *headline*, whose figures are the run's main result.
     fn operations(&self) -> &'static [&'static str];
 
     /// Appends the request with this number to `message`. Returns its method and its operation.
@@ -275,7 +275,8 @@ impl<'a, R: Requests + ?Sized> Loop<'a, R> {
             if let Err(cause) = self.recorder.tick(now) {
                 return Ok(Some(Stop::Other(cause.to_string())));
             }
-            // A delay until a reply made room is the server's, not the client's.
+            // If sending had to wait for a reply, the time until that reply does not count as the
+            // client's lateness.
             let unblocked = if is_blocked { self.last_reply } else { self.recorder.start() };
             is_blocked = self.send(now, unblocked);
             let due = self.next_due(now);
@@ -289,8 +290,8 @@ impl<'a, R: Requests + ?Sized> Loop<'a, R> {
             }
             if (due.is_none() || !self.requests.is_ready()) && self.pool.calls() == 0 {
                 if due.is_none() && self.requests.events_awaited() == 0 {
-                    // The window includes the last request's share of the time, or the rate of a
-                    // short run would be too high.
+                    // Sleep until the next request would have been due. If the window ended with
+                    // the last response, the rate of a short run would be too high.
                     let length = self.pacer.as_ref().map_or(Duration::ZERO, Pacer::next_due);
                     let length = length.min(self.pacing.duration.unwrap_or(length));
                     std::thread::sleep(length.saturating_sub(elapsed));
@@ -405,7 +406,8 @@ impl<'a, R: Requests + ?Sized> Loop<'a, R> {
     }
 }
 
-/// Tells a rate that is too high from a stall, after which the loop catches up.
+/// Detects that an open loop's rate is too high for the server, and distinguishes that from a
+/// stall, after which the loop catches up.
 #[derive(Default)]
 struct Backlog {
     /// The time since the start, the backlog and the number of responses at the last check.

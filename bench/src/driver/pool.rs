@@ -28,7 +28,7 @@ use crate::limits::{
 /// Connections and their calls. Each call carries a tag `T`, which comes back with its reply.
 pub struct Pool<T> {
     target: Target,
-    /// What to do about an endpoint that has stalled.
+    /// The advice to add to the error about an endpoint that has stalled.
     advice: &'static str,
     poller: OwnedFd,
     /// The events of the last wait that have not been handled.
@@ -47,7 +47,8 @@ pub struct Pool<T> {
     pub last_input: Instant,
     responses: Vec<Response>,
     scratch: Vec<u8>,
-    /// The read buffer of the links whose messages are only counted, and their number.
+    /// For streams whose messages are only counted: a shared read buffer, and the number of
+    /// messages since the last [`Pool::take_count`].
     counted: (Vec<u8>, usize),
     _timers: PreciseTimers,
 }
@@ -81,7 +82,7 @@ struct Link<T> {
     is_dirty: bool,
     /// True while the socket takes no more bytes.
     is_blocked: bool,
-    /// The tag of its only stream, if the messages of that are only counted.
+    /// The tag of the link's stream, if its messages are only counted and not decoded.
     counted: Option<T>,
 }
 
@@ -100,14 +101,15 @@ enum Pending<T> {
 #[derive(Clone, Copy)]
 struct Load {
     calls: usize,
-    /// When the endpoint last sent something for them, or had none.
+    /// When the endpoint last sent something while calls were waiting, or last had no calls. A
+    /// stall is measured from here.
     progress: Instant,
 }
 
 impl<T: Copy> Pool<T> {
     /// Opens connections to the target's endpoints in turn. Use the pool on this thread only.
     pub fn open(target: &Target, connections: usize) -> io::Result<Pool<T>> {
-        // Where this is refused, only the number of connections suffers.
+        // Raise the open-file limit. If that fails, fewer connections can be opened.
         let files = getrlimit(Resource::Nofile).maximum;
         let _ = setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files });
         let connections = (0..connections).map(|index| target.connect(index));
@@ -195,7 +197,8 @@ impl<T: Copy> Pool<T> {
         self.loads.iter().map(|load| load.calls).sum()
     }
 
-    /// Spares the client from assembling the responses of unary calls. Their content is then void.
+    /// Spares the client from assembling the responses of unary calls. The replies then have
+    /// truncated messages.
     pub fn discard_responses(&mut self) {
         self.links.iter_mut().for_each(|link| link.connection.truncate_responses());
     }
@@ -226,7 +229,8 @@ impl<T: Copy> Pool<T> {
         }
         load.calls += 1;
         link.calls += 1;
-        // It counts as unanswered, so the caller waits, and finds that the run has stopped.
+        // The quota guard has refused this call. It still counts as unanswered, so the caller waits
+        // for it and then finds that the run has stopped.
         if is_withheld {
             return;
         }
@@ -302,7 +306,7 @@ impl<T: Copy> Pool<T> {
                     return Err(self.lost(index, &error));
                 }
             }
-            // A read may open a window, or call for an acknowledgement.
+            // A read may have opened a flow-control window, or may need an acknowledgement.
             self.mark_dirty(index);
         }
         self.check_for_stall()
@@ -373,7 +377,7 @@ impl<T: Copy> Pool<T> {
     fn receive(&mut self, connection: usize, replies: &mut Vec<Reply<T>>) -> io::Result<()> {
         let endpoint = connection % self.loads.len();
         let (link, load) = (&mut self.links[connection], &mut self.loads[endpoint]);
-        // The responses in front of a GOAWAY count.
+        // Handle the responses before the error, because those that precede a GOAWAY are valid.
         let result = link.connection.receive(&mut self.responses);
         let received = Instant::now();
         self.last_input = received;
@@ -422,7 +426,8 @@ impl<T: Copy> Pool<T> {
         Ok(())
     }
 
-    /// Calls go on with the old token meanwhile. Any that are refused count as failures.
+    /// Sends a request for a new token. Other calls go on with the old token meanwhile, and any
+    /// that are refused count as failures.
     fn renew_token(&mut self, index: usize) {
         self.token.renew_at = None;
         let Some(user) = self.target.expire_token().filter(|_| !self.is_renewing_token) else {
@@ -517,7 +522,7 @@ impl<T> Link<T> {
 }
 
 impl PreciseTimers {
-    /// Where this is refused, only the precision suffers.
+    /// Lowers the thread's timer slack to the minimum. If that fails, sleeps are only less precise.
     pub fn begin() -> PreciseTimers {
         let previous = current_timer_slack().ok().and_then(NonZeroU64::new);
         let _ = set_current_timer_slack(Some(NonZeroU64::MIN));

@@ -1,8 +1,9 @@
 //! Keeps a run from filling a store that has other keys, whose clients could then not write.
 //!
-//! Each write is charged the most that it may store, against a credit that a thread renews from
-//! the server's status. So a burst cannot outrun the status, and a sender waits for one only if it
-//! could fill the store within two intervals.
+//! The size that the server reports lags behind the writes. So each write is charged the most that
+//! it may store, against a *credit*: the free quota as of the last status, which a thread polls. A
+//! burst therefore cannot overrun the quota between two polls, and a sender waits for a poll only
+//! if it could fill the store within two intervals.
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
@@ -18,13 +19,15 @@ use crate::limits::{METRICS_TIME_MAX, QUOTA_POLL_INTERVAL};
 
 /// The share of the quota, and of the available memory, that a run may fill.
 pub const FILL_SHARE_MAX: f64 = 0.9;
-/// The credit reaches further, so that a run ends before it has to wait ever more often.
+/// The share of the quota that the charged writes may reach. It is above `FILL_SHARE_MAX`, so that
+/// a run ends there instead of pausing ever more often as the credit runs out.
 const CREDIT_SHARE_MAX: f64 = 0.97;
-/// etcd's pages can be half empty.
+/// A write may take this many times its size, because etcd's pages can be half empty.
 const OVERHEAD_FACTOR: i64 = 2;
-/// The most that is empty beside one value.
+/// One database page, which is the most space that a single value can waste.
 const PAGE_BYTES: i64 = 4096;
-/// etcd copies the last values with each commit, so its file is ahead by about this many.
+/// etcd's copy-on-write commits copy the last values, so its file is larger than its data by about
+/// this many values.
 const COPIED_VALUES: i64 = 8;
 /// The most that a lease stores.
 const LEASE_BYTES: i64 = 512;
@@ -40,9 +43,10 @@ struct Guard {
     /// The connection for the status, and the last size of the server's file.
     poll: Mutex<(Option<Connection>, i64)>,
     used_bytes: AtomicI64,
-    /// For the tombstones that the removal of the run's keys will add.
+    /// The room that is kept for the tombstones that removing the run's keys will add.
     reserved_bytes: AtomicI64,
-    /// The charges of all writes, of the answered ones, and of those that `used_bytes` includes.
+    /// The charges of all writes. The next two fields count those of the answered writes, and those
+    /// that `used_bytes` already includes.
     charged_bytes: AtomicI64,
     answered_bytes: AtomicI64,
     settled_bytes: AtomicI64,
@@ -52,7 +56,7 @@ struct Guard {
 /// Charges the writes of one sender.
 #[derive(Default)]
 pub struct Meter {
-    /// What was unanswered after the last write.
+    /// The charges of this sender's unanswered calls, as of its last write.
     pending_bytes: i64,
     pending_calls: i64,
 }
@@ -139,8 +143,8 @@ pub(super) fn check() -> io::Result<()> {
 }
 
 impl Meter {
-    /// Charges a call that joins `calls` unanswered ones. Stops the run unless another such call
-    /// fits, and fails if this one must not be sent either.
+    /// Charges a call that is sent while `calls` others are unanswered. Stops the run if one more
+    /// such call would not fit, and fails if even this one does not.
     pub fn charge(&mut self, path: &str, message_bytes: usize, calls: usize) -> io::Result<()> {
         static WARNING: Once = Once::new();
         let Some(guard) = current() else { return Ok(()) };
@@ -183,10 +187,11 @@ impl Guard {
             let status = connection.request::<StatusResponse>(method::STATUS, &StatusRequest {});
             Some((status.ok()?, connection))
         };
-        // A new connection has the current token.
+        // If the kept connection fails, try a new one, which also has the current auth token.
         let answer = kept.take().and_then(ask).or_else(|| ask(self.target.connect(0).ok()?));
         let Some((status, connection)) = answer else { return };
-        // etcd's quota limits its file, which grows when it cannot use its free pages.
+        // etcd's quota limits the size of its file. If the file has grown, etcd could not use its
+        // free pages, so they do not count as room.
         let has_grown = status.db_size > *file_bytes;
         let used_bytes = if has_grown { status.db_size } else { status.db_size_in_use };
         self.settled_bytes.fetch_max(answered_bytes, Relaxed);
@@ -208,7 +213,8 @@ fn error(problem: &str) -> io::Error {
     ))
 }
 
-/// etcd before 3.6 has its quota only in its metrics.
+/// Returns the quota in bytes, and the server's status. etcd before 3.6 has its quota only in its
+/// metrics.
 fn quota(target: &Target) -> Option<(i64, StatusResponse)> {
     let status = target.status(0).ok()?;
     let of_metrics = || {

@@ -145,7 +145,7 @@ impl Recorder {
         }
     }
 
-    /// Takes the number of requests that have had a response, for the progress line.
+    /// Sets the number of requests that have had a response, for the progress line.
     pub fn set_answered(&mut self, count: u64) {
         self.answered = count;
     }

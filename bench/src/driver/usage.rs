@@ -10,11 +10,13 @@ use crate::report::model::{Better, CLIENT_LATE, CLIENT_SATURATED, Figure, Run};
 
 /// Above this share of one core, the thread delays its own requests and responses.
 const CPU_SHARE_MAX: f64 = 0.85;
-/// The same for the share of the time in which it runs or waits for a core.
+/// The thread also counts as the bottleneck if it runs or waits for a core for more than this share
+/// of the time.
 const RUNNABLE_SHARE_MAX: f64 = 0.95;
 /// A shorter run is too short to judge.
 const SECONDS_MIN: f64 = 0.5;
-/// Lateness is worth a warning from this size on, if it is also half of the latency.
+/// The client warns that it sent requests late if the p99 of its delay is at least this, and also
+/// at least half of the p99 latency.
 const LATENESS_US_MIN: u64 = 1000;
 
 /// The times of the calling thread so far.

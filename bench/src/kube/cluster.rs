@@ -30,7 +30,7 @@ pub struct Cluster<'a> {
     pub apiservers: usize,
     /// Knows the stored objects.
     pub writer: Writer,
-    /// Where the objects begin.
+    /// The ids at which the stored nodes and pods, and the next events, begin.
     pub ids: Ids,
     /// The number of nodes after the last [`Cluster::resize`].
     pub nodes: u64,

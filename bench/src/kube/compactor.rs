@@ -71,7 +71,8 @@ impl Compactor {
                     }
                     None
                 }
-                // An earlier measurement has written the key. The round is due again.
+                // An earlier measurement has written the key. Repeat the round with the key's real
+                // revision.
                 Ok(Outcome::Conflict(revision)) if revision != self.mod_revision => {
                     (self.mod_revision, self.is_busy) = (revision, false);
                     return;

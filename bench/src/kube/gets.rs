@@ -22,7 +22,7 @@ use crate::limits::KUBE_CALLS_MAX;
 
 /// The names of the two kinds of gets.
 pub const OPERATIONS: [&str; 2] = ["get", "pod get"];
-/// The index of each kind's resource. Nothing writes to the first.
+/// The index of the resource that each kind of get reads. Nothing writes to the first of the two.
 const RESOURCES: [usize; 2] = [Resource::WATCHED.len(), Resource::Pod as usize];
 
 /// The gets of one measurement.

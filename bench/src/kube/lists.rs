@@ -38,8 +38,9 @@ pub struct List {
 }
 
 impl Lists {
-    /// Spreads the first lists of the apiservers evenly. The offset keeps them from beginning with
-    /// a compaction of a short run, which is rare in a real cluster and stalls kine's writes.
+    /// Spreads the first lists of the apiservers evenly. They are offset so that they do not
+    /// coincide with the compactions of a short run. That is rare in a real cluster, and stalls
+    /// kine's writes.
     pub fn new(apiservers: usize, start: Instant, duration: Duration) -> Lists {
         let step = LIST_INTERVAL.min(duration).div_f64(float(apiservers as u64));
         let times = std::iter::successors(Some(start + step / 8), |due| Some(*due + step));

@@ -57,7 +57,8 @@ const SEARCH_NODES_DEFAULT: u64 = 4_000;
 /// The default of `--p99`.
 pub const SEARCH_P99_DEFAULT: Duration = Duration::from_millis(50);
 const SEARCH_TIME_DEFAULT: Duration = Duration::from_secs(240);
-/// A search has up to some 18 trials, and needs time to prepare them.
+/// By default, a trial lasts the search's time divided by this. A search has up to about 18 trials,
+/// and needs time to prepare them.
 const SEARCH_TIME_PER_TRIAL: u32 = 24;
 
 /// The flags of `kube`.

@@ -56,7 +56,8 @@ pub const FULL_LIST_PAGE_KEYS: i64 = 10_000;
 pub const COUNT_INTERVAL: Duration = Duration::from_secs(60);
 /// The period of the readiness probe that kubeadm gives an apiserver.
 pub const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
-/// The time between two renewals of the record that has an apiserver's address.
+/// The time between two renewals of an apiserver's record in `masterleases`, which holds its
+/// address.
 pub const RECORD_INTERVAL: Duration = Duration::from_secs(10);
 /// The TTL of that record.
 pub const RECORD_TTL_S: i64 = 15;
@@ -101,7 +102,8 @@ impl Size {
     }
 }
 
-/// Returns the ReplicaSet of a pod. Each two sets divide `REPLICAS_MAX + 1` consecutive pods.
+/// Returns the ReplicaSet of a pod. Each block of `REPLICAS_MAX + 1` consecutive pods is split into
+/// two ReplicaSets at a random point.
 pub fn replica_set(pod: u64) -> u64 {
     let (pair, place) = (pod / (REPLICAS_MAX + 1), pod % (REPLICAS_MAX + 1));
     2 * pair + u64::from(place > mix(pair) % REPLICAS_MAX)

@@ -114,7 +114,8 @@ impl Objects {
         }
         let Some(revisions) = self.revisions.get_mut(object.resource as usize) else { return };
         match (verb, outcome) {
-            // A create does not read the key if its compare fails.
+            // A create does not read the key if its compare fails, so the key's revision is unknown
+            // then too.
             (_, Outcome::Unknown) | (Verb::Create, Outcome::Conflict(_)) => {
                 self.uncertain.insert(object);
                 return;

@@ -42,7 +42,7 @@ pub struct Periodic {
 struct Task {
     kind: Kind,
     connection: usize,
-    /// The first request of each turn.
+    /// The first request of each turn, which is one execution of the task.
     read: RangeRequest,
     interval: Duration,
     /// The intended time of the turn that is in progress, or else of the next.
@@ -100,7 +100,7 @@ impl Periodic {
             let own = apiservers.housekeeping(apiserver);
             add(Kind::Read, own, registry.get("health"), HEALTH_INTERVAL, 0.0);
             let record = registry.get(&format!("masterleases/{apiserver}"));
-            // A recording has the renewals among its writes.
+            // A recording has these renewals among its writes, so a replay adds only the read.
             let kind = if registry.is_recorded { Kind::Read } else { Kind::Record };
             add(kind, own, record, RECORD_INTERVAL, 0.6);
             add(Kind::Read, own, registry.list("masterleases"), RECORD_INTERVAL, 0.61);
@@ -150,7 +150,8 @@ impl Periodic {
         match self.advance(index, reply.result, apiservers, watches) {
             Ok(true) => return,
             Ok(false) => into.success(self.operation(index), self.tasks[index].due, reply.received),
-            // A short run keeps only seconds of history. The apiserver too waits for its next turn.
+            // A compaction has cut the list short, because a short run keeps only seconds of
+            // history. That is no failure, and a real apiserver also just waits for its next list.
             Err(status) if status.is_compacted() => self.overtaken += 1,
             Err(status) => into.failure(self.operation(index), &status),
         }

@@ -21,8 +21,8 @@ pub struct Schedule {
     series: [Series; 4],
 }
 
-/// Where the objects begin. The ids only rise, because kine answers the create of a deleted key
-/// with a wrong revision.
+/// The ids at which each resource's objects begin. Ids are never reused, because kine answers the
+/// create of a deleted key with a wrong revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Ids {
     /// The first stored node.

@@ -42,7 +42,7 @@ struct Search<'a, 'b> {
     p99: Duration,
     deadline: Instant,
     bracket: Bracket,
-    /// What keeps the trials from growing beyond the bracket's ceiling.
+    /// Why the trials cannot grow beyond the bracket's ceiling, as text for the report.
     ceiling: &'static str,
     /// The writes of all preparations and their time, to estimate the next.
     filled: (usize, Duration),
@@ -75,7 +75,7 @@ pub fn run(cluster: &mut Cluster, plan_for: &dyn Fn(u64) -> Plan, goal: Goal) ->
 }
 
 impl Search<'_, '_> {
-    /// Returns false if the time ran out.
+    /// Runs trials until the search has converged. Returns false if the time ran out first.
     fn run(&mut self) -> io::Result<bool> {
         while let Some(wanted) = self.bracket.next(false) {
             let left = self.deadline.saturating_duration_since(Instant::now());
@@ -101,7 +101,7 @@ impl Search<'_, '_> {
         let latest =
             self.deadline.checked_sub(plan.timing.duration + self.overhead).unwrap_or(begin);
         let Some(writes) = self.cluster.resize(plan.size, Some(latest))? else { return Ok(false) };
-        // A large preparation leaves a checkpoint or a write-back behind.
+        // Let the server finish the checkpoint or the write-back that a large preparation causes.
         pause((begin.elapsed() / 2).min(4 * KUBE_SETTLE_TIME))?;
         self.filled = (self.filled.0 + writes, self.filled.1 + begin.elapsed());
         if self.steps.is_empty() {
@@ -149,7 +149,7 @@ impl Search<'_, '_> {
         let best = held.and_then(|nodes| self.held.remove(&nodes));
         let mut run = best.or(self.missed.pop_first().map(|one| one.1.run)).unwrap_or_default();
         run.figures.retain(|figure| figure.unit != UNIT);
-        // A larger store comes with a larger result.
+        // A server that reaches a larger size also has a larger store, so more MB are not worse.
         let sizes = run.figures.iter_mut().filter(|figure| figure.unit == "MB");
         sizes.for_each(|figure| figure.better = Better::Neither);
         let bound = match &ending {
@@ -175,7 +175,8 @@ impl Search<'_, '_> {
                  depend on the load, or raise --p99 or --duration"
             ));
         }
-        // A search overloads the server on purpose, so a failure that has passed leaves a result.
+        // A search overloads the server on purpose, so an error does not void the result if the
+        // server has recovered.
         let has_result = || held.is_some() && has_recovered(self.cluster);
         run.error = match ending {
             Err(error) if !error.to_string().contains("store is full") && has_result() => None,
@@ -202,7 +203,7 @@ pub fn drop_history(target: &Target, registry: &Registry) -> io::Result<()> {
         };
         match Status::of(&error) {
             Some(status) if status.is_compacted() => return Ok(()),
-            // kine can call a revision that it has just returned a future one.
+            // kine can refuse a revision that it has just returned as being in the future.
             Some(status)
                 if status.message.ends_with("future revision")
                     && begin.elapsed() < target.timeout =>

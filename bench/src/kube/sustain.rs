@@ -51,7 +51,8 @@ pub fn run(
         }
         bound = trial.saturation.map(|_| "the client was saturated in the trial above it");
         ending = trial.run;
-        // A server that stalls under the load has missed it, if it comes back.
+        // If the server has stalled under the load but recovers, that is only a failed trial and no
+        // error.
         ending.error.take_if(|_| search::has_recovered(cluster));
         if ending.error.is_some() {
             break;
@@ -65,7 +66,8 @@ pub fn run(
     Run { steps, error: ending.error, ..report(run, &held, bound) }
 }
 
-/// Goes up while trials hold and down while they miss. Returns `None` once both have happened.
+/// Returns the size of the next trial: larger while trials pass, and smaller while they fail.
+/// Returns `None` once both have happened.
 fn next_size(first: u64, steps: &[Step]) -> Option<u64> {
     let Some(last) = steps.last() else { return Some(first) };
     let size = match (&steps[0].missed, &last.missed) {
@@ -106,9 +108,9 @@ fn try_size(
     trial::measure(cluster, plan).map(Some)
 }
 
-/// Makes the rate of the trial that held the result.
+/// Adds the write rate of the largest trial that passed to `run`, as its main result.
 fn report(mut run: Run, held: &Step, bound: Option<&str>) -> Run {
-    // A larger store comes with a larger result.
+    // A server that reaches a larger size also has a larger store, so more MB are not worse.
     let sizes = run.figures.iter_mut().filter(|figure| figure.unit == "MB");
     sizes.for_each(|figure| figure.better = Better::Neither);
     let rate = Figure::new("sustained load", "writes/s", held.per_second, Better::Higher);

@@ -20,18 +20,18 @@ use crate::report::model::{Better, Figure, Run};
 
 const OPERATIONS: [&str; 6] =
     ["write", "watch lag", "list", "full list", "periodic call", "compaction"];
-/// The position of all writes in [`Run::operations`].
+/// The index in [`Run::operations`] of the operation that counts all writes.
 pub const WRITE: usize = 0;
-/// That of the times from the intended send of a write to each of its events.
+/// The index of the watch lag: the time from the intended send of a write to each of its events.
 pub const WATCH_LAG: usize = 1;
-/// That of the lists of a namespace. This and the later positions hold only during the measurement,
-/// because the report has the gets before them.
+/// The index of the lists of a namespace. This and the later indexes are valid only during the
+/// measurement, because the report moves the gets before them.
 pub const LIST: usize = 2;
-/// That of the lists of all pods.
+/// The index of the lists of all pods.
 pub const FULL_LIST: usize = 3;
-/// That of the other calls that an apiserver makes by the clock.
+/// The index of the other calls that an apiserver makes periodically.
 pub const PERIODIC: usize = 4;
-/// That of the compactions, if there are any.
+/// The index of the compactions, if there are any.
 pub const COMPACTION: usize = 5;
 /// A trial is given up once this share of all its writes is late: twice what a p99 allows.
 const LATE_SHARE_MAX: f64 = 0.02;
@@ -138,7 +138,8 @@ impl Traffic<'_> {
         let ending = state.conclude(ending);
         let Loop { recorder, peak, periodic, .. } = state;
         let mut run = recorder.finish();
-        // The summary of a comparison has only the first few operations.
+        // Move the gets forward, because the summary of a comparison has only the first few
+        // operations.
         run.operations[LIST..].rotate_right(gets.len());
         if periodic.overtaken > 0 {
             run.warnings.push(format!("a compaction cut {} full lists short", periodic.overtaken));
@@ -271,7 +272,8 @@ impl Loop<'_> {
         }
     }
 
-    /// Says why it is of no use to go on, if it is not.
+    /// Returns the reason to give up the trial, if the writes or the watches have fallen too far
+    /// behind.
     fn overload(&self, now: Instant) -> Option<String> {
         let elapsed = now - self.recorder.start();
         let due_in = |time: Duration| self.writes.due_by(time.min(self.timing.duration));

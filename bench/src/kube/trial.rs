@@ -62,7 +62,7 @@ fn send(target: &Target, cluster: &mut Cluster, plan: Plan) -> io::Result<Trial>
     let schedule = &mut Schedule::new(plan.size, cluster.ids, plan.timing.duration);
     let writes = &mut Scheduled { schedule, writer: &mut cluster.writer };
     let mut trial = traffic.measure(&format!("{} nodes", plan.size.nodes), writes)?;
-    // The last lease stays that of the events.
+    // Insert at the front, because the writer attaches new events to the last lease in the list.
     cluster.writer.leases.splice(0..0, trial.leases.drain(..));
     cluster.ids = schedule.ids();
     let written_mb = float(cluster.writer.sent_bytes - bytes_before) / 1e6;

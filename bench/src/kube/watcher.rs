@@ -20,7 +20,8 @@ pub enum Finding {
     WithoutPrevious(i64),
 }
 
-/// The state of one watcher. Each write makes one revision, of which it gets the first event.
+/// The state of one watcher. Each write makes one revision, and is matched with the first event of
+/// that revision.
 pub struct Watcher {
     /// False if the watch has not asked for `prev_kv`.
     needs_previous: bool,

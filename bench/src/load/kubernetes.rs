@@ -18,7 +18,7 @@ use crate::load::events::Scanner;
 use crate::load::{Load, Outcome, result_of};
 use crate::report::model::{Better, Figure, Run};
 
-/// The number of events to wait for while the load is still running.
+/// The placeholder for the number of expected events while the load is still running.
 const UNKNOWN: u64 = u64::MAX;
 
 /// The clients that run beside a load.

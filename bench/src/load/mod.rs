@@ -108,7 +108,8 @@ struct Calls<'a> {
     first_number: u64,
     /// The key of each update in flight, by the number of its request.
     updating: HashMap<u64, OwnedKey>,
-    /// The failures by their kind. The recorder would end the load because of them.
+    /// The failures by their kind. They are kept from the recorder, which would end the load
+    /// because of them.
     errors: BTreeMap<String, Failures>,
 }
 

@@ -47,7 +47,7 @@ pub fn plain(name: &str, value: f64) -> Figure {
 }
 
 impl Results {
-    /// Adds a figure to the first round of a server that lacks it.
+    /// Adds a figure to the server's first round that does not have this figure yet.
     pub fn add(&mut self, is_ours: bool, mut figure: Figure) {
         let heading = format!("{} {}", figure.name.trim_end(), figure.unit).trim_end().to_owned();
         figure.name = figure.name.trim_end_matches([' ', ':', ',']).to_owned();

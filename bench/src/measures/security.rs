@@ -130,7 +130,7 @@ fn take(
         return Err(io::Error::other("the leader changed under load"));
     }
     if load.shape.value_bytes == POD_BYTES {
-        // So much data leaves checkpoints and deletions of files behind.
+        // Wait for the checkpoints and the deletions of files that so much data causes.
         cluster.members[leader.index].settle()?;
     }
     Ok(Sample {

@@ -69,7 +69,7 @@ fn values(run: &Run) -> Vec<Value> {
         out.push(Value::new("stage", &stage.name, "mean", stage.mean_us, MICROSECONDS));
         out.push(Value::new("stage", &stage.name, "p99", stage.p99_us, MICROSECONDS));
     }
-    // The column of the values holds only numbers.
+    // The value column holds only numbers, so the kind of values goes into the `measure` column.
     let kind = run.parameters.get(PARAMETER);
     out.extend(kind.map(|kind| Value::new("parameter", PARAMETER, kind, 1.0, "")));
     out

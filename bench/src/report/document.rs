@@ -296,8 +296,9 @@ impl Probe {
     }
 }
 
-/// The last replies of a run fall into a very short interval, whose rate and percentiles are
-/// chance. It is joined to the one before, which keeps its percentiles if it has any.
+/// Converts the intervals of a run to points. The last replies can fall into a very short interval,
+/// whose rate and percentiles would be chance. That interval is merged into the one before, which
+/// keeps its percentiles if it has any.
 fn timeline(intervals: &[Interval]) -> Vec<Point> {
     let mut points: Vec<Point> = intervals.iter().map(Point::new).collect();
     if let [.., first, before, last] = intervals {

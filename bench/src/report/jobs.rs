@@ -15,7 +15,7 @@ pub const PUT_P99: &str = "put p99";
 pub const LATENCIES: [[&str; 2]; 2] = [[PUT_P99, "put max"], ["get p99", "get max"]];
 /// The growth of the Raft term.
 pub const ELECTIONS: &str = "elections";
-/// The upper bound of the bucket with the executor's longest pass.
+/// The longest pass of the server's event loop, as the upper bound of its histogram bucket.
 pub const PASS: &str = "longest pass";
 /// `compare` puts this before the name of the Ringbolt of `--earlier`.
 pub const EARLIER: &str = "earlier ";
@@ -29,10 +29,11 @@ const DURATION_RATIO_MAX: f64 = 1.5;
 /// The limit of the put p99 during a job.
 #[derive(Clone, Copy)]
 pub enum Bound {
-    /// A multiple of the same server's without a job, in its best round. A stall of the machine can
-    /// raise the median of that a hundredfold, and every job would then meet its target.
+    /// A multiple of the same server's put p99 without a job, in its best round. The median of the
+    /// rounds is not used: a stall of the machine can raise it a hundredfold, and every job would
+    /// then meet its target.
     Quiet(f64),
-    /// A multiple of the earlier Ringbolt's during the same job.
+    /// A multiple of the earlier Ringbolt's put p99 during the same job.
     Earlier(f64),
 }
 
@@ -99,7 +100,8 @@ pub fn targets(all: &[Series], names: &Names) -> Table {
     Table::new(title, &header, 2..4).with(rows(all, names, cells))
 }
 
-/// Says how Ringbolt has met its targets, as a predicate. Returns `None` if no Ringbolt has run.
+/// Says how Ringbolt has met its targets, in words that continue a sentence whose subject is
+/// Ringbolt. Returns `None` if no Ringbolt has run.
 pub fn conclusion(all: &[Series]) -> Option<String> {
     let judged: Vec<_> = measured(all)
         .filter_map(|(series, job, bound)| Some((job, bound, judge(all, series, job, bound)?)))

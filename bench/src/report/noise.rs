@@ -70,7 +70,7 @@ impl Noise {
         let pick: fn(&Point) -> Option<f64> = match measure {
             RATE => |point| Some(point.per_second),
             "p50" => |point| point.p50_us.map(|us| us as f64),
-            // The timeline has no p90, which lies between the two.
+            // The timeline has no p90, so estimate it as the geometric mean of the p50 and the p99.
             "p90" => |point| Some((point.p50_us? as f64 * point.p99_us? as f64).sqrt()),
             "p99" => |point| point.p99_us.map(|us| us as f64),
             // One stall decides the far tail, and one run cannot tell how often stalls occur.
@@ -139,7 +139,7 @@ fn robust_variance(values: &[f64]) -> f64 {
 mod tests {
     #[test]
     fn the_chance_agrees_with_the_table_of_students_t() {
-        // The logarithms have a mean of `t` standard errors.
+        // Builds `count` ratios whose logarithms have a mean of `t` standard errors.
         let chance = |t: f64, count: u8| {
             let logs: Vec<f64> = (0..count).map(|it| f64::from(it) / 100.0).collect();
             let error = (super::variance(&logs) / f64::from(count)).sqrt();

@@ -134,7 +134,8 @@ impl Page {
     /// Adds the workload `tail`. `compared` has the servers side by side.
     fn add_jobs(&mut self, all: &[Series], names: &Names, compared: Vec<Table>) {
         let latencies = jobs::latencies(all, names);
-        // Unlike a comparison, the table of latencies also has the runs that ended early.
+        // If a server has no complete run, show the table of latencies instead of the comparison,
+        // because it also has the runs that ended early.
         if all.len() > 1 && all.iter().all(|series| !series.complete().is_empty()) {
             self.results.extend(compared);
             self.details.push(latencies);

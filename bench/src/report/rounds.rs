@@ -13,7 +13,8 @@ pub const RATE: &str = "rate";
 /// The name of the measure that is an operation's failures.
 pub const ERRORS: &str = "errors";
 
-/// The parameters that a run has only if its load does not depend on the server's speed.
+/// The parameters that a run has only under a *set load*: one that does not depend on the server's
+/// speed.
 pub const LOAD_PARAMETERS: [&str; 3] = ["rate", "nodes", "speed"];
 
 /// The fewest requests of a run whose p99 is shown.
@@ -354,7 +355,8 @@ pub fn measures(run: &Run) -> Vec<(Measure, f64)> {
             let measure = measure(Some(&operation.name), name, unit, better);
             out.extend(value.map(|value| (measure, value)));
         };
-        // A set load is the client's choice. A server that falls behind it shows in the latency.
+        // Under a set load the rate is the client's choice, so it is neither better nor worse. A
+        // server that falls behind shows in the latency.
         let is_set = run.steps.is_empty()
             && LOAD_PARAMETERS.iter().any(|it| run.parameters.contains_key(*it));
         add(
@@ -383,7 +385,7 @@ pub fn summarize(runs: &[Run]) -> Vec<Row> {
         let matching = samples.iter().filter(|(_, what, _)| what == measure);
         let values: Vec<(&Run, f64)> = matching.map(|(run, _, value)| (*run, *value)).collect();
         let mut servers: Vec<Cell> = servers.iter().filter_map(|it| cell(it, &values)).collect();
-        // The best steps of two searches have different loads.
+        // The operations of two searches were measured at different loads, so they get no ratio.
         if measure.operation.is_some() && values.iter().any(|(run, _)| !run.steps.is_empty()) {
             for cell in &mut servers {
                 cell.ratio = None;

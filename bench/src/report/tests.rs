@@ -295,7 +295,7 @@ fn the_histograms_share_an_axis() {
     ] {
         assert!(text.lines().any(|it| it == line), "{line} in {text}");
     }
-    // Twice the latency is 30 % of a decade further.
+    // On the logarithmic axis, twice the latency is 30 % of a decade further right.
     assert!(text.contains(&format!("\n      {:18}|200 us", "|100 us")), "{text}");
 }
 

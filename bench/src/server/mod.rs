@@ -128,7 +128,8 @@ impl Server {
         self.url(self.port + 1)
     }
 
-    /// Behind a relay, the process listens for peers beside its separate HTTP port.
+    /// The port on which the process listens for peers. If a relay has taken the usual one, it is
+    /// the port after the separate HTTP port.
     fn peer_listen_port(&self) -> u16 {
         self.port + 1 + self.profile.peer_delay.map_or(0, |_| HTTP_PORT_OFFSET)
     }
@@ -291,7 +292,7 @@ impl Server {
         Ok(links.any(|link| sockets.contains(&link)))
     }
 
-    /// Returns the process id, or 0, which `/proc` does not have.
+    /// Returns the process id. Without a process it returns 0, for which `/proc` has no entry.
     pub fn id(&self) -> u32 {
         self.child.as_ref().map_or(0, Child::id)
     }

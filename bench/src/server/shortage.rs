@@ -17,8 +17,9 @@ const SECONDS_MIN: f64 = 0.5;
 const FEW_CORES: f64 = 0.1;
 /// Threads lack CPU only if waiting for a core adds this share to their CPU time.
 const WAITING_SHARE_MIN: f64 = 0.5;
-/// Each wake-up is a short wait too. So while this many cores are idle, waiting counts only if
-/// there is as much of it, as in a server that is confined to some of the cores.
+/// Each wake-up is a short wait for a core too. So while at least this many cores are idle, the
+/// threads' waiting counts only if it also adds up to this many cores, as in a server that is
+/// confined to some of them.
 const SPARE_CORES: f64 = 0.5;
 /// The host of a virtual machine distorts the results if it adds this share to the CPU time.
 const STOLEN_SHARE_MIN: f64 = 0.1;

@@ -71,7 +71,7 @@ impl<M: Message, F: FnMut(u64) -> M> Requests for Calls<F> {
         record(&reply, recorder);
         let Tag::Request { number, .. } = reply.tag else { return };
         match reply.result {
-            // A discarded response keeps its gRPC prefix.
+            // A discarded response keeps its gRPC prefix, which has its size.
             Ok(start) => self.outcome.bytes += message_size(&start).unwrap_or(0) as u64,
             Err(status) => self.outcome.failed.push((number, status)),
         }

@@ -1,5 +1,6 @@
 //! The heavy work that runs beside the quiet client. Except for `quiet` and `watchers`, a job has a
-//! fixed amount of work, so that a server cannot buy a low latency unseen by doing it slowly.
+//! fixed amount of work, so a server that buys a low latency by working slowly shows a longer
+//! duration.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -186,7 +187,7 @@ fn marker(store: &Store) -> String {
     format!("{}marker", store.prefix)
 }
 
-/// Returns the revision of the write.
+/// Writes the [`marker`] key, and returns the revision of that write.
 fn write_marker(store: &Store, connection: &mut Connection) -> io::Result<i64> {
     let request = put(marker(store), &random(WATCHED_BYTES));
     quota::Meter::default().charge(method::PUT, request.key.len() + WATCHED_BYTES, 0)?;

@@ -1,4 +1,5 @@
-//! What the members tell about themselves: their term, their CPU time and their executor's passes.
+//! What the members tell about themselves: their term, their CPU time and the durations of their
+//! event loop's passes.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -90,7 +90,8 @@ pub fn run(options: &Options, target: &Target) -> Run {
     run.parameters = parameters.map(|(name, value)| (name.to_owned(), value)).into();
     keys.remove(&target, &mut run);
     if !(target.is_own || keys.are_kept) {
-        // The job may have revoked it. A lease that stays has no keys, and expires.
+        // Errors are ignored, because a job may have revoked the lease already. A lease that stays
+        // has no keys, and expires.
         drop(store.revoke());
     }
     run
@@ -128,7 +129,8 @@ fn measure(
     time: Duration,
 ) -> io::Result<Run> {
     let prepared = job.prepare(store, done)?;
-    // HashKV is meant to meet the work that a snapshot leaves behind.
+    // Do not wait for idle members between these two jobs. HashKV is meant to run into the work
+    // that a snapshot leaves behind.
     let is_sequel = job == Job::Hash && done.last() == Some(&Job::Snapshot);
     let is_settled = is_sequel || members::settle(target, time)?;
     let (term, passes) = (members::term(target)?, members::Passes::scrape(target));

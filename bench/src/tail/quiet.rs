@@ -39,7 +39,7 @@ pub fn beside(
 ) -> io::Result<Run> {
     std::thread::scope(|scope| {
         result_of(scope.spawn(|| {
-            // If this fails, the report warns of calls that were sent late.
+            // If real-time scheduling is refused, the report warns of calls that were sent late.
             set_scheduling("--fifo", "1");
             measure(target, prefix, aftermath, job)
         }))

@@ -48,7 +48,7 @@ impl Store {
     /// Returns a store that is not filled yet.
     pub fn new(target: &Target, prefix: &str, scale: f64, values: Kind) -> Store {
         let mut target = target.only(target.endpoint(0));
-        // The measured windows are those of the quiet client.
+        // Only the quiet client's windows are observed, and not the fill or the jobs.
         target.observer = None;
         Store { target, prefix: prefix.to_owned(), values, scale, lease: 0 }
     }
@@ -65,7 +65,8 @@ impl Store {
         whole(self.scale * if group == Group::Plain { 300_000.0 } else { 150_000.0 })
     }
 
-    /// Scales an amount of work that does not grow with the store.
+    /// Scales `count` down if the scale is below 1, but never up. It is for work that does not grow
+    /// with the store.
     pub fn at_most(&self, count: u64) -> u64 {
         whole(float(count) * self.scale).clamp(1, count)
     }

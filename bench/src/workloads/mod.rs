@@ -113,7 +113,7 @@ impl Workload {
     /// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
     pub fn run(&self, target: &Target) -> Run {
         let status = target.connect(0).map(drop);
-        // After the run, the server may be too busy to tell.
+        // Ask for the version now, because after the run the server may be too busy to tell.
         let version = status.as_ref().ok().and_then(|()| crate::driver::version(target));
         let name = self.name();
         let mut run = match (&status, self) {

@@ -10,7 +10,8 @@ use crate::flags;
 use crate::limits::OPEN_LOOP_CLIENTS;
 
 const SWEEP_STEP_DEFAULT: Duration = Duration::from_secs(3);
-/// A step is this many times as long as its p99. A server can then end it at most 5 % behind.
+/// A step of a sweep lasts this many times its p99 limit. A server that keeps the limit is then at
+/// most 5 % behind at the step's end.
 pub const SWEEP_STEP_P99S: u32 = 20;
 /// A sweep usually needs between so many steps.
 const SWEEP_STEPS: (usize, usize) = (8, 20);

@@ -13,7 +13,7 @@ const RATE_FIRST: u32 = 1000;
 /// A lower rate has too few requests in a step for a 99th percentile.
 const RATE_MIN: u64 = 50;
 const RATE_MAX: u64 = 100_000_000;
-/// The server finishes its background work after a step that it has missed.
+/// The pause after a failed step, in which the server finishes its background work.
 const RECOVERY: Duration = Duration::from_millis(500);
 
 /// Runs the steps. The result has the operations of the best, or of the lowest if none was held.

@@ -56,7 +56,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         }
     });
     let outcome = if interrupted() { Err(io::Error::other("interrupted")) } else { outcome };
-    // The name of a row says if it has another fsync mode.
+    // The labels leave out the fsync mode. A row that uses another mode says so in its name.
     let label = |product| format!("{product}, {members}");
     let mut report = results.into_report(&label(Product::Etcd), &label(Product::Ringbolt));
     if report.runs.is_empty() && report.warnings.is_empty() {
@@ -77,7 +77,8 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     }
 }
 
-/// The measures do not look for Ctrl-C. Without their servers they fail, and clean up.
+/// Runs `measure`, and kills its servers on Ctrl-C. The measures do not check for an interrupt
+/// themselves, but without their servers they fail, and clean up.
 fn killing_servers_on_interrupt<T>(measure: impl FnOnce() -> T) -> T {
     let (done, is_done) = mpsc::channel::<()>();
     std::thread::scope(|scope| {

@@ -37,7 +37,7 @@ struct Window {
 /// The members' counters at its start. A value is absent if `/proc` does not have it.
 struct Counters {
     cpu: Option<Stopwatch>,
-    /// That of the whole machine, which shows whether a server lacked cores.
+    /// The CPU time of the whole machine, which shows whether a server lacked cores.
     ticks: Option<cpu::CpuTicks>,
     stored_bytes: Vec<Option<u64>>,
 }
@@ -142,13 +142,15 @@ impl Observer for Meter {
 }
 
 impl Drop for Meter {
-    /// The sampler shares the cluster, whose members must be gone before the next ones start.
+    /// Stops the sampler thread. It holds a reference to the cluster, whose members must be gone
+    /// before the next ones start.
     fn drop(&mut self) {
         self.close();
     }
 }
 
-/// In a search or a closed loop a faster server does more work, so a higher total is not worse.
+/// Marks a run's CPU, memory and disk totals as neither better nor worse. In a search or a closed
+/// loop a faster server does more work, so a higher total is not worse.
 pub fn mark_totals_neutral(run: &mut Run) {
     for figure in &mut run.figures {
         if [SERVER_CPU, PEAK_RSS, DIRECTORY, WRITTEN].contains(&figure.name.as_str()) {

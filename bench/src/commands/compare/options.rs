@@ -219,7 +219,8 @@ impl Arguments {
         }
     }
 
-    /// A message never repeats the value of a server's flag, which may hold a password.
+    /// Refuses invalid combinations of flags. A message never repeats the value of a server's flag,
+    /// which may hold a password.
     fn validate(&self) -> Result<(), String> {
         if self.options.rounds == 0 && !self.is_fixed() {
             return Err("--rounds must be at least 1".to_owned());
@@ -273,7 +274,8 @@ impl Arguments {
         }
     }
 
-    /// A missing mount or a forgotten member would silently measure another disk.
+    /// Checks that `--member-directory` names an existing directory for each member. A missing
+    /// mount or a forgotten member would silently measure another disk.
     fn validate_disks(&self) -> Result<(), String> {
         let members = self.options.members.iter().map(|it| it.count()).max().unwrap_or(1);
         let given = self.disks().len();

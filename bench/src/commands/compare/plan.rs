@@ -31,7 +31,7 @@ pub struct Configuration {
 pub struct Plan {
     /// The absolute path of each product's program.
     programs: Vec<(Product, PathBuf)>,
-    /// That of `--earlier`.
+    /// The program that `--earlier` names.
     earlier: Option<PathBuf>,
     /// Every combination that exists. There is at least one, unless a server is running.
     pub configurations: Vec<Configuration>,
@@ -147,7 +147,7 @@ impl Plan {
             kind.next().filter(|_| kind.next().is_some()).copied()
         };
         let baseline = etcd.find(|it| all.contains(it)).or_else(first_of_its_kind);
-        // A lone etcd has no other product to be the baseline of.
+        // With only one product, its first configuration is the baseline of all the others.
         let has_others = self.products().len() > 1 || all.iter().any(|it| it.is_earlier);
         let baseline = baseline.filter(|_| has_others).unwrap_or(all[0]);
         (baseline != of).then_some(baseline)

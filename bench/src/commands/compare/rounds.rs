@@ -28,7 +28,8 @@ use crate::workloads::{Workload, failure};
 
 /// The workload of a command line that names none.
 const DEFAULT_WORKLOAD: &str = "kube --nodes 500";
-/// The same if a server is already running, and may have other clients. A run writes under 1 MB.
+/// The default workload if a server is already running, and so may have other clients. A run writes
+/// under 1 MB.
 const LIGHT_WORKLOAD: &str = "put --rate 500 --duration 5s --key-space-size 1000 --val-size 256";
 /// The usual time to start and to remove a cluster.
 const START_TIME: Duration = Duration::from_secs(1);
@@ -71,7 +72,8 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let directory = scratch.as_ref().map(Scratch::path);
     if let Some(directory) = directory {
         check_place(options, &plan, directory)?;
-        // The report repeats these, but they may be a reason to stop a long comparison at once.
+        // Print these warnings now. The report repeats them, but they may be a reason to stop a
+        // long comparison at once.
         let surroundings = surroundings(directory);
         super::warn(&surroundings);
         warnings.extend(surroundings);
@@ -94,7 +96,8 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     if plan.products().iter().any(|product| *product != Product::Ringbolt) {
         report.warnings.push(BUSIEST_NOTE.to_owned());
     }
-    // Only the jobs of `tail` are closed loops. Its latencies are those of a client at a set rate.
+    // `tail` needs no warning about unequal rates. Only its jobs are closed loops, and its
+    // latencies are those of a client at a set rate.
     let is_unequal =
         |run: &Run| run.baseline.is_some() && run.error.is_none() && !has_set_load(run);
     if !matches!(workload, Workload::Tail(_)) && report.runs.iter().any(is_unequal) {
@@ -260,7 +263,8 @@ impl Comparison<'_> {
         let has_http_port = product == Product::Etcd && self.options.etcd_separate_http;
         Layout {
             binary: self.plan.program(configuration).to_owned(),
-            // One configuration lives at a time, and its directories go with it.
+            // Only one cluster exists at a time, and it deletes its directories, so all can use the
+            // same name.
             directory: directory.join("m"),
             disks: self.disks.to_vec(),
             port: self.options.port,
@@ -289,7 +293,7 @@ fn inspect(cluster: &mut Cluster, leader: Leader, run: &mut Run) {
     if interrupted() {
         return;
     }
-    // This waits for a member that is exiting, and so comes first.
+    // Asking for the leader waits for a member that is exiting, so do it before checking for exits.
     let now = cluster.leader();
     if cluster.has_lost_a_member() {
         let cause = run.error.take().unwrap_or_else(|| "a member has exited".to_owned());

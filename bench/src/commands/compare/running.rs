@@ -37,7 +37,8 @@ pub fn parse(text: &str) -> Result<Named, String> {
                     staging=10.0.0.1:2379; --servers chooses the programs to start";
         return Err(text.to_owned());
     }
-    // The names of the started servers have commas.
+    // Commas are reserved for the names of the servers that `compare` starts, such as "etcd, 3
+    // members, safe".
     if name.contains(|character| character == ',' || !is_printable(character)) {
         return Err("give a name without commas and control characters".to_owned());
     }

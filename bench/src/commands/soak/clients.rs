@@ -120,7 +120,8 @@ impl Requests for Clients {
         (call.method(), 0)
     }
 
-    /// The statistics are kept here: they are taken in every window, and no failure ends the run.
+    /// Checks a reply and counts it. The `Recorder` is not used, because the statistics are reset
+    /// in every window, and no failure may end the run.
     fn receive(&mut self, reply: Reply<Tag>, _pool: &mut Pool<Tag>, _recorder: &mut Recorder) {
         let checked = match reply.tag {
             Tag::Other(watcher) => self

@@ -132,7 +132,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     Ok(())
 }
 
-/// The first of `members` leads.
+/// Runs the test on servers that have been started. The first of `members` must be the leader.
 fn soak(members: &[Server], arguments: &Arguments) -> io::Result<Vec<Check>> {
     let server = &members[0];
     fill(server, mix::OBJECTS, mix::OBJECT_COUNT)?;

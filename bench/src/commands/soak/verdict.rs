@@ -222,7 +222,7 @@ mod tests {
         evaluate(samples, 10).into_iter().map(|check| check.met).collect()
     }
 
-    /// Memory may grow during warm-up if it is flat afterwards.
+    /// The conclusion names the checks that failed, and those that the run was too short for.
     #[test]
     fn the_conclusion_names_what_failed_and_what_was_not_checked() {
         let of = |met: [Option<bool>; 4]| {
@@ -237,6 +237,7 @@ mod tests {
         ));
     }
 
+    /// Memory may grow during warm-up if it is flat afterwards.
     #[test]
     fn growth_in_the_first_third_passes() {
         let samples = run((0..10).map(|step| 100 + 10 * step).chain([200; 20]));

@@ -101,7 +101,8 @@ fn fill(leader: &Server, keys: u64) -> io::Result<()> {
     })
 }
 
-/// Retries, because a cluster refuses new members until its own have been connected for a while.
+/// Adds `joiner` to the cluster. It retries, because a cluster refuses new members until its
+/// existing ones have been connected for a while.
 fn add_member(leader: &Server, joiner: &Server) -> io::Result<()> {
     let request = MemberAddRequest { peer_ur_ls: vec![joiner.peer_url()], is_learner: false };
     let mut connection = Connection::open(&leader.tcp())?;

@@ -26,7 +26,8 @@ const FAULTS: [(&str, DiskFault, usize); 2] = [
     ("leader's disk full", DiskFault::Fill, POD_BYTES),
 ];
 
-/// Only the servers decide how long a sick leader stays.
+/// The time is unknown, because the servers decide how long a leader with a failed disk stays in
+/// office.
 pub fn estimate(setup: &Setup) -> Estimate {
     let faults = FAULTS.iter().filter(|(name, ..)| setup.is_selected_explicitly(name)).count();
     Estimate::UNKNOWN.times(faults)

@@ -83,9 +83,9 @@ pub fn fill(subject: Subject<'_>, server: &Server, keys: u64) -> io::Result<(Loa
     }
 }
 
-/// Grows the WAL until a checkpoint is nearly due and none is being written. At the measured rate,
-/// that would take minutes. A checkpoint is due when the WAL is as large as the state, or at the
-/// size at which one is seen to start.
+/// Grows the WAL until a checkpoint is nearly due and none is being written, which would take
+/// minutes at the measured rate of updates. A checkpoint is assumed to be due when the WAL is as
+/// large as the state. If one starts earlier, that size is used instead.
 fn approach_checkpoint(server: &Server) -> io::Result<()> {
     let wal_mb = || server.metric("ringbolt_log_bytes_since_checkpoint").map(|bytes| bytes / 1e6);
     // A release without this metric stores whole values.

@@ -45,7 +45,8 @@ struct Window {
     used: OnceLock<Option<Used>>,
 }
 
-/// Measures puts at 8 × 125. For etcd there is only the CPU time of the whole process.
+/// Measures the CPU time per put, with 8 connections of 125 calls in flight. For etcd there is only
+/// the CPU time of the whole process.
 pub fn measure(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
     let time = Duration::from_secs(subject.setup.options.seconds);
     let (flags, threads) = if subject.is_ours { (FLAGS, &THREADS[..]) } else { (&[][..], &[][..]) };

@@ -64,7 +64,8 @@ const THREE_MEMBERS: &[Measure] = &[
     (slow_disk::TURNS, slow_disk::checkpoints),
 ];
 
-/// The measures that fill a store only once. All but the first take all their rounds on it.
+/// The measures that are started only once, because filling their store is slow. All but the first
+/// run all their rounds on that one store.
 const FILLED_ONCE: [&str; 6] = [
     big_store::NAME,
     slow_disk::CHECKPOINT,

@@ -21,22 +21,24 @@ use crate::server::scratch::sync_file_system;
 
 /// The name of [`checkpoints`] with one member.
 pub const CHECKPOINT: &str = "during a checkpoint";
-/// Its name with three.
+/// The name of [`checkpoints`] with three members.
 pub const TURNS: &str = "three members, checkpoint turns";
 
 const SMALL_BYTES: usize = 500;
 const BURST_KEYS: u64 = 4000;
-/// At this rate, a put is alone even on an SD card.
+/// A rate so low that no two puts share a disk write, even on an SD card.
 const LONE_PER_S: u32 = 50;
 const WARM_UP: Duration = Duration::from_secs(1);
 /// A checkpoint is due when the WAL exceeds both this and the stored size, if not earlier.
 const DUE_BYTES_MIN: f64 = 64.0 * 1024.0 * 1024.0;
-/// The server checks that only now and then. With much more, it would not wait for its turn.
+/// How far the WAL is grown beyond the size at which a checkpoint is due, because the server checks
+/// only now and then. With much more, members would stop taking turns to write theirs.
 const OVERDUE_BYTES: f64 = 1.1e6;
 /// The WAL grows in steps of 512 KiB.
 const NOOPS_PER_STEP: u64 = 32;
 const CYCLE_TIME_MAX: Duration = Duration::from_secs(600);
-/// The third checkpoint is the first that can reuse the file of another.
+/// The checkpoints over which [`space`] measures. The third is the first that can reuse the file of
+/// another.
 const SPACE_CYCLES: usize = 3;
 
 /// What was sampled until every member had written a checkpoint.
@@ -70,7 +72,8 @@ pub fn checkpoints(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
         return Ok(Vec::new());
     }
     let time = Duration::from_secs(subject.setup.options.seconds);
-    // Members stop waiting for their turn if the WAL grows by much, which a small store soon sees.
+    // Keep the rate low. Members take turns to write their checkpoints only until the WAL has grown
+    // by much, which happens soon in a small store.
     let rate = LONE_PER_S / u32::from(subject.setup.members);
     subject.with_cluster(&[], |cluster| {
         let leader = &cluster.members[cluster.leader()?.index];
@@ -167,7 +170,8 @@ pub fn cycle<T>(
 ) -> io::Result<(Cycle, T)> {
     for member in members {
         if let (_, true) = member.checkpoints()? {
-            // The fill has started one. The WAL's size drops only once it is recorded.
+            // The fill has started a checkpoint. Wait until it is complete and recorded, because
+            // only then does the WAL's size drop.
             member.wait_for_checkpoint()?;
             member.wait_until_writes_stop()?;
         }

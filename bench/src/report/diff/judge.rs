@@ -59,7 +59,8 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
             out.extend(errors(pair, operation, threshold));
             continue;
         }
-        // The best steps of two searches have different loads, and a maximum is one sample.
+        // Skip what cannot be compared: the latencies of two searches belong to different loads,
+        // and a maximum is a single sample.
         let is_skipped = match operation {
             Some(_) => is_search || measure.name == "max",
             None => is_search && index > 0,
@@ -82,7 +83,8 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
     out
 }
 
-/// A result, unlike a figure that accompanies it, is judged even if it was measured only once.
+/// Judges the change of one measure. With `is_result`, it is judged even if it was measured only
+/// once, unlike a figure that merely accompanies the result.
 fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) -> Change {
     let mut change = Change {
         label: measure.label(),
@@ -100,7 +102,8 @@ fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) 
         (false, false, _) => Verdict::Noise,
         _ => Verdict::Improvement,
     };
-    // Zero has no logarithm. The ranges must then be apart.
+    // The t-test works on logarithms, and zero has none. A change then counts only if the ranges of
+    // the two sides do not overlap.
     if sides.iter().any(|side| !side.is_positive()) {
         let is_above = |high: &Side, low: &Side| {
             let ranges = Spread::of(high.values.clone()).zip(Spread::of(low.values.clone()));
@@ -184,7 +187,8 @@ fn errors(pair: [&Series; 2], operation: &str, threshold: f64) -> Vec<Change> {
     distinct(statuses).into_iter().map(change).collect()
 }
 
-/// A run that ends early, where none did before, is a new failure.
+/// Compares the numbers of runs that ended early. If only the second report has any, that is a
+/// regression.
 fn early_ends(pair: [&Series; 2]) -> Option<Change> {
     let has_ended = |run: &&&Run| run.error.is_some();
     let counts = pair.map(|series| series.runs.iter().filter(has_ended).count());

@@ -54,7 +54,8 @@ impl<'a> Bars<'a> {
             workload.to_owned()
         };
         rows.retain(|row| row.measure.better != Better::Neither);
-        // On the axis of a p99, the gap between two servers' p50 would be too small to see.
+        // Several measures of several servers get separate scales. On the axis of a p99, the gap
+        // between two servers' p50 would be too small to see.
         let unit = match distinct(rows.iter().map(|row| row.measure.shown_unit()))[..] {
             [unit] if rows.len() == 1 || self.all.len() == 1 => Some(unit),
             _ => None,
@@ -95,7 +96,8 @@ impl<'a> Bars<'a> {
         Group { label, bars: self.all.iter().map(bar).collect() }
     }
 
-    /// The values do not come from `rows`, which lack the jobs of a run that ended early.
+    /// Returns the chart of the put p99 during each job of `tail`. The values do not come from
+    /// `rows`, which lack the jobs of a run that ended early.
     fn during_jobs(&self, rows: &[&Row]) -> BarChart {
         let group = |(job, _): &(&str, _)| {
             let row = rows.iter().find(|row| row.measure.name == jobs::figure_name(job, PUT_P99));

@@ -172,7 +172,8 @@ impl Curves<'_> {
 
     fn time_axis(&self, operation: &str) -> (Axis, &'static str) {
         let last = self.all.iter().filter_map(|series| timeline(series, operation).last());
-        // The replies that arrive just after a run of 8 s do not extend the axis to 10 s.
+        // The factor keeps the replies that arrive just after a run of 8 s from extending the axis
+        // to 10 s.
         (Axis::linear(last.map(|point| point.end_s * 0.995), ""), "seconds since the start")
     }
 

@@ -77,7 +77,8 @@ pub fn join(doubts: &[String]) -> Option<String> {
     })
 }
 
-/// The reads and writes of `txn-mixed` are parts of its first operation, and must not count twice.
+/// Counts the failed requests of a run. The reads and writes of `txn-mixed` are parts of its first
+/// operation, and must not count twice.
 fn failed_requests(run: &Run) -> u64 {
     let count = if run.workload == "txn-mixed" { 1 } else { run.operations.len() };
     run.operations.iter().take(count).map(|it| it.errors).fold(0, u64::saturating_add)
@@ -96,7 +97,8 @@ fn has_missed_rate(run: &Run) -> bool {
         .is_some_and(|paced| (paced.requests as f64 + paced.errors as f64) < least)
 }
 
-/// Older reports have only the idle time of the machine.
+/// Whether the server lacked CPU. Older reports do not say, so it is inferred from the idle time of
+/// the machine.
 fn has_lacked_cpu(run: &Run) -> bool {
     let is_busy = || figure(run, IDLE_CPU).is_some_and(|cores| cores < IDLE_CORES_MIN);
     run.lacked_cpu.unwrap_or_else(is_busy)

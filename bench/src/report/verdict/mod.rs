@@ -14,7 +14,7 @@ use super::{jobs, noise, tables};
 
 /// The beginning of the name of each server that is this project's.
 const OURS: &str = "Ringbolt";
-/// The reason to try more rounds.
+/// The reason that a verdict gives when it advises more rounds.
 const ONE_WAY: &str = "every round points the same way";
 
 /// One measure of a server against the same measure of its baseline.
@@ -75,10 +75,11 @@ fn of_workload(all: &[Series], rows: &[&Row], names: &Names) -> Vec<String> {
     }
 }
 
-/// Names the largest loss or else the first win, unless the headline has the same outcome. So a win
-/// hides no loss, and a loss hides no win.
+/// Returns a "However" sentence about a measure whose outcome differs from the headline's: the
+/// largest loss, or else the first win. So a win hides no loss, and a loss hides no win.
 fn counterpoint(headline: Finding, all: &[Series], rows: &[&Row], names: &Names) -> Option<String> {
-    // Without a set load, each server's latencies are those at its own rate.
+    // Without a set load, each server's latencies were measured at its own rate, so they cannot be
+    // compared.
     let is_fair = |row: &&&Row| {
         row.measure.name != ERRORS
             && (row.measure.operation.is_none() || all.iter().any(Series::has_set_load))

@@ -240,7 +240,8 @@ fn a_measure_that_is_picked_from_several_needs_stronger_evidence() {
         }
         verdict(runs)
     };
-    // Chance gives the first difference in 3 % of all tests, and the second in 0.1 %.
+    // The first difference would arise by chance in 3 % of all tests, too often for one of several
+    // measures. The second would in 0.1 %.
     assert!(!with_memory([107.0, 110.0, 113.0]).contains("However"));
     assert!(with_memory([109.5, 110.0, 110.5]).contains("However"));
 }

@@ -1,5 +1,5 @@
-//! The first pass over a recording. It checks every line, since the file may be anyone's, and
-//! gives each key a place that sorts as its name did.
+//! The first pass over a recording. It checks every line, since the file is untrusted, and gives
+//! each key a rank that sorts as its original name did.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -37,7 +37,7 @@ pub struct Outline {
     pub fill_bytes: usize,
     /// The size of what the other writes put, in each second.
     pub timed_bytes: Vec<usize>,
-    /// The times of the others. There is at least one.
+    /// The times of the writes that have one. There is at least one.
     pub times_ms: Vec<u32>,
     /// The length of the recording.
     pub length_ms: u32,
@@ -169,7 +169,8 @@ impl Outline {
         let connection = *self.connections.get(new.resource).ok_or("a resource does not exist")?;
         let bytes = u32::try_from(new.bytes).map_err(|_| TOO_LARGE)?;
         let next = std::mem::replace(&mut self.keys[new.after as usize].next, number);
-        // It is live from here on. Its put replaces this size.
+        // The key is live from here on, so it gets a nonzero placeholder size, which its put
+        // replaces.
         let place = Place { connection, rank: 0 };
         self.keys.push(Key { place, bytes, next, lease: 0, live_bytes: 1 });
         self.live_bytes += 1;

@@ -1,7 +1,8 @@
 //! Sends the writes of a script when they are due.
 //!
-//! A write waits only for earlier writes within its reach, and for the grant of its lease. It keeps
-//! its intended time meanwhile.
+//! A write waits only for the grant of its lease, and for earlier writes within its *reach*: the
+//! keys that it changes, or could change if it were sent out of order. Its latency still counts
+//! from its intended time.
 
 use std::collections::VecDeque;
 use std::io;
@@ -26,7 +27,8 @@ use crate::limits::{
     KUBE_CALLS_MAX, POLL_TIME_MAX, REPLAY_BACKLOG_BYTES_MAX, REPLAY_FILL_BYTES_MAX,
 };
 
-/// A lease ends when the recording says so. Its TTL only cleans up after a killed replay.
+/// The margin that is added to the TTL of each lease. The replay revokes a lease when the recording
+/// says so, and the TTL only cleans up after a killed replay.
 const LEASE_MARGIN: Duration = Duration::from_secs(6 * 3600);
 /// The memory of an unfinished write beside its keys and values, and that per key in its reach.
 const WRITE_BYTES: usize = 1024;
@@ -65,7 +67,7 @@ struct Backlog {
 struct Pending {
     request: Request,
     due: Instant,
-    /// The number of queues in which it is not the first.
+    /// The number of keys on which an earlier write is still unfinished.
     blocked: usize,
     call: Option<Call>,
 }
@@ -172,7 +174,8 @@ impl<'a> Player<'a> {
         }
     }
 
-    /// A watch does not show a write's compares. That of one key gets those of kube-apiserver.
+    /// Builds the transaction of a write. The recording lacks the compares, because a watch does
+    /// not show them. A write of a single key gets those that kube-apiserver would send.
     fn transaction(&self, request: &Request) -> TxnRequest {
         let put = |operation: &Operation| match operation {
             Operation::Put { key, value, lease } => {

@@ -33,7 +33,8 @@ pub struct Request {
     pub revokes: u32,
     /// The keys that it changes, and whether each exists afterwards. There is at least one.
     pub changed: Vec<(Place, bool)>,
-    /// These, and all that it could change if it were sent out of order. None is there twice.
+    /// The changed keys, and all others that it could change if it were sent out of order. None is
+    /// there twice.
     pub reach: Vec<Place>,
     /// The size of the changed keys and their new values.
     pub bytes: usize,

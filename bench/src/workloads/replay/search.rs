@@ -11,7 +11,7 @@ use crate::limits::REPLAY_SPEEDS;
 use crate::report::model::{Better, Figure, Run, Step};
 use crate::workloads::options::SWEEP_STEP_P99S;
 
-/// The steps of a search are whole numbers.
+/// The speed is counted in percent, because the steps of a search are whole numbers.
 const UNIT: &str = "% speed";
 const FIRST_TRIAL_TIME: Duration = Duration::from_secs(10);
 
@@ -34,7 +34,8 @@ pub fn run(replay: &mut Replay, p99: Duration, time: Duration) -> Run {
         match replay.trial(speed) {
             Ok(trial) => {
                 let step = Step { unit: UNIT.to_owned(), ..judge(&trial, percent, p99) };
-                // A server that stalls under the load has missed it, if it comes back.
+                // If the server has stalled under the load but recovers, that is only a failed
+                // trial and no error.
                 let is_final = |it: &String| it.contains("store is full") || !replay.can_go_on();
                 error = trial.run.error.clone().filter(is_final);
                 if error.is_none() {

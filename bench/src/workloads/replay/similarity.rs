@@ -1,5 +1,5 @@
-//! Finds the runs that a value shares with earlier ones, and makes random values that share the
-//! same runs.
+//! Finds the byte ranges (*runs*) that a value shares with earlier values, and makes random values
+//! that share the same runs.
 
 use std::collections::VecDeque;
 
@@ -77,8 +77,8 @@ pub fn find_copies(value: &[u8], sources: &[(usize, &[u8])]) -> Vec<Copied> {
     // Where the last run of each source began, in the value and in that source.
     let mut anchors = [(0, 0); SOURCES_MAX];
     let (mut copies, mut done, mut at) = (Vec::new(), 0, 0);
-    // The best run so far: its length, source, start and offset. Only every 16th block of a source
-    // is indexed, so the search goes on for one block after the first that it finds.
+    // The best run so far: its length, source, start and offset. A source is indexed only at every
+    // 16th byte, so the search goes on for one block after the first match.
     let (mut best, mut until) = ((0, 0, 0, 0), usize::MAX);
     while copies.len() < RECORD_COPIES_MAX {
         let Some(block) = value.get(at..at + BLOCK_BYTES).filter(|_| at < until) else {

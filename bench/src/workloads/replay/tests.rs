@@ -18,7 +18,8 @@ use crate::kube::requests::Registry;
 use crate::server::scratch::Scratch;
 use crate::values::{POD, random};
 
-/// What `check_replay` in tests/suites/bench.sh recorded from etcd. Never write it anew.
+/// What `check_replay` in tests/suites/bench.sh recorded from etcd. Never regenerate it: it proves
+/// that old recordings can still be read.
 const VERSION_1: &[u8] = include_bytes!("testdata/version-1.rec");
 
 fn record(events: impl FnOnce(&mut Encoder) -> io::Result<()>) -> io::Result<String> {

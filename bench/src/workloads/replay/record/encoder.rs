@@ -28,9 +28,9 @@ const TXN_OPERATIONS_DEFAULT: usize = 128;
 pub struct Encoder {
     /// The file.
     pub writer: Writer,
-    /// By number.
+    /// The resources, indexed by their number.
     pub resources: Vec<Resource>,
-    /// Those that were noted.
+    /// The flaws that have been noted in the file.
     pub flaws: BTreeSet<Flaw>,
     /// The number of writes with a time.
     pub writes: usize,
@@ -139,8 +139,9 @@ impl Encoder {
         Ok(())
     }
 
-    /// Ends a write of the watch. More separate deletes of one lease's keys than a transaction
-    /// holds are the end of that lease. If it has keys left, a compaction has hidden their deletes.
+    /// Ends the write of a watched revision. If it has more separate deletes of one lease's keys
+    /// than a transaction can hold, it must be the end of that lease. Keys that the lease seems to
+    /// have left are then deleted too, because a compaction has hidden their deletes.
     pub fn end_revision(&mut self) -> io::Result<()> {
         let Draft { write: Write { ms, ref changes, .. }, lease, .. } = self.draft;
         let ranges =

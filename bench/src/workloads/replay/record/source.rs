@@ -97,7 +97,8 @@ impl Source {
             let (keys, bytes) = (page.kvs.len(), page.encoded_len());
             match page.kvs.last().filter(|_| page.more) {
                 None if is_to_the_end => return Ok((bar.position(), request.revision)),
-                // The values of the next resource may be a thousand times as large.
+                // Start the next resource with a small page again, because its values may be a
+                // thousand times as large.
                 None => {
                     let (key, revision) = (request.range_end, request.revision);
                     request = RangeRequest { key, revision, ..self.first_page() };
@@ -137,7 +138,8 @@ impl Source {
             };
             match Status::of(&error) {
                 Some(status) if status.is_compacted() => return Err(error),
-                // An old token is refused like this too, after any change to a user or a role.
+                // Give up only if the token is fresh. An old token is refused like this too, after
+                // any change to a user or a role.
                 Some(status) if status.is_permanent() && is_fresh => {
                     return Err(io::Error::other(format!(
                         "the server refuses to read the keys: {status}; give a --user, and a \
@@ -149,7 +151,7 @@ impl Source {
                 }
                 _ => self.fail_over()?,
             }
-            // The page may have been too large for the member.
+            // Retry with a single key, because the page may have been too large for the member.
             request.limit = request.limit.min(1);
         }
     }

@@ -38,7 +38,7 @@ pub struct Watch {
     start: Instant,
     /// The revision whose events are arriving, and how many of them are encoded.
     partial: (i64, usize),
-    /// The events that a new watch sends again.
+    /// How many events of that revision a new watch sends again, so that they must be skipped.
     repeated: usize,
     /// The revision and the time at which the connection was last regained.
     regained: (i64, Duration),
@@ -167,7 +167,8 @@ impl Watch {
         encoder: &mut Encoder,
     ) -> io::Result<bool> {
         let is_silent = silence > RECORD_SILENCE_MAX;
-        // Below a prefix, the last revision may have no event.
+        // If only a prefix is recorded, the last revision may have no event for it, so silence also
+        // counts as complete.
         let is_complete = self.revision >= last || (is_silent && source.key != "\0");
         if !is_complete && !is_silent && read.elapsed() <= RECORD_CATCH_UP_MAX {
             return Ok(false);
@@ -234,7 +235,8 @@ impl Watch {
         Ok(None)
     }
 
-    /// Sets the time of a revision. Events that have piled up must not look like a burst.
+    /// Sets the time of a revision. Revisions that were made during an outage are spread evenly
+    /// over it, so that they do not look like a burst.
     fn begin_revision(
         &mut self,
         revision: i64,
