@@ -1,10 +1,12 @@
-//! Checks WAL invariant W4 at the disk level: within one generation of a segment, no block is
-//! rewritten with different bytes. There are two exceptions, both for packed batches:
+//! Checks WAL invariant W4 at the disk level: within one generation (one reuse) of a segment file,
+//! no block is rewritten with different bytes. There are two exceptions, both for batches that are
+//! packed into a shared block:
 //!
-//! - A batch replaces zeros in the last block, while no batch in that block is durable.
-//! - Recovery writes a block back of which a power loss has left only the first batches.
+//! - A new batch may replace the zeros in the last block, while no batch in that block is durable.
+//! - Recovery may rewrite a block of which only the first batches have survived a power loss.
 //!
-//! A write of only zeros leaves unwritten blocks unwritten (W9).
+//! A write of only zeros prepares space for later batches (W9), so it does not count as writing a
+//! block that was unwritten before.
 //!
 //! A write at offset 0 starts a new generation. A block counts as written once its write is
 //! submitted, because a write that was in flight at a crash may still have landed in part.
@@ -24,9 +26,10 @@ const WATERMARK_AT: usize = 64;
 /// What was written to one segment.
 #[derive(Default)]
 struct Segment {
-    /// By block of the current generation, the checksums of its first header's worth and of all.
+    /// For each block written in the current generation: the checksum of its first `HEADER_BYTES`,
+    /// and that of the whole block.
     sums: BTreeMap<u64, (u64, u64)>,
-    /// The highest epoch and sequence number of a batch.
+    /// The highest (epoch, sequence number) of any batch written so far.
     newest: (u64, u64),
     last_block: Option<LastBlock>,
 }
@@ -40,7 +43,8 @@ struct LastBlock {
 }
 
 impl LastBlock {
-    /// Whether `block` only adds a batch, whose watermark is below the batches already there.
+    /// Whether `block` differs from this block only by a new batch in place of zeros, and that
+    /// batch's watermark shows that none of the batches already in the block was durable.
     fn is_extended_by(&self, block: &[u8]) -> bool {
         let mut pairs = self.bytes.chunks(HEADER_BYTES).zip(block.chunks(HEADER_BYTES));
         let at = pairs.position(|(old, new)| old != new).unwrap_or(0) * HEADER_BYTES;
@@ -80,7 +84,7 @@ fn newest_batch(block: &[u8]) -> (u64, u64) {
     orders.filter(|(epoch, sequence)| (epoch | sequence) >> 32 == 0).max().unwrap_or_default()
 }
 
-/// Follows the writes to each segment.
+/// Tracks the writes to each WAL segment, and records the first forbidden overwrite.
 #[derive(Default)]
 pub struct OverwriteChecker {
     segments: BTreeMap<PathBuf, Segment>,
@@ -171,7 +175,8 @@ mod tests {
         assert!(blocks.violation().expect("a batch was erased").contains("block 2 of"));
     }
 
-    /// A block may grow by a batch only until a watermark covers one of its batches.
+    /// A batch may be added to a block only while no batch in that block is durable, that is, at or
+    /// below the watermark.
     #[test]
     fn allows_packing_above_the_watermark() {
         let (segment, mut block) = (Path::new("/log/00000001.wal"), [0; BLOCK_BYTES]);

@@ -1,12 +1,14 @@
-//! Attributes the revisions that no response has claimed.
+//! Finds the cause of each revision that no response to a client accounts for (an *unclaimed*
+//! revision). The request that created a revision is its *owner*.
 //!
 //! Such a revision must come from a lease expiry or from a request with an unknown outcome, and
 //! each request owns at most one revision. Identical requests (two deletions of one key) make this
 //! a bipartite matching problem, which Kuhn's algorithm solves.
 //!
-//! In a cluster, requests outlive a fence. A follower proposes a forwarded command again if the
-//! surviving log lacks it, so a request may own one revision that was lost and one after the fence.
-//! The matching therefore spans fences, and covers only the revisions that survived them.
+//! In a cluster, a request can outlive a loss of history and the revision jump (fence) after it. A
+//! follower proposes a forwarded command again if the surviving log lacks it, so a request may own
+//! one revision that was lost and one after the fence. The matching therefore spans fences, and
+//! covers only the revisions that survived them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +17,8 @@ use super::oracle::{Oracle, Verdict};
 /// For each revision, the calls that could have created it.
 pub(super) type Candidates = BTreeMap<i64, Vec<u64>>;
 
-/// Finds an owner for each unclaimed revision, and forgets those revisions and their owners.
+/// Finds the call that created each unclaimed revision (one that no response accounts for), and
+/// then forgets those revisions and calls.
 pub(super) fn settle(oracle: &mut Oracle) -> Verdict {
     for call in assign(oracle)? {
         oracle.unknown.remove(&call);
@@ -24,8 +27,9 @@ pub(super) fn settle(oracle: &mut Oracle) -> Verdict {
     Ok(())
 }
 
-/// Moves the unclaimed revisions to the oracle's candidates, and returns calls that own all of
-/// those. The choice is not final: a later revision may need one of these calls.
+/// Moves the unclaimed revisions (those that no response accounts for) to `oracle.candidates`, and
+/// matches each candidate to a different call that could have created it. Returns those calls. The
+/// matching is not final: a later revision may need one of these calls.
 pub(super) fn assign(oracle: &mut Oracle) -> Result<BTreeSet<u64>, String> {
     for (revision, at) in std::mem::take(&mut oracle.unclaimed) {
         let owners = oracle.owners(revision);

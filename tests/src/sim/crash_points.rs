@@ -1,7 +1,8 @@
 //! Crashes at the n-th I/O operation, for n = 1, 2, 3 … until an incarnation finishes first.
 //!
-//! The incarnation is short: open, a few requests, close. After each crash the store is reopened,
-//! checked, used and closed, then reopened and checked again.
+//! An incarnation is the process from one start to the next stop or crash. Here it is short: open,
+//! a few requests, close. After each crash the store is reopened, checked, used and closed, then
+//! reopened and checked again.
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ pub struct Point {
     pub mode: Mode,
 }
 
-/// Runs one crash point. The flag is false if the incarnation finished before reaching it.
+/// Runs one crash point. The flag is false if the process finished before it reached that
+/// operation.
 #[must_use]
 pub fn crash_at<S: Store>(point: Point) -> (Report, bool) {
     let mut reached = true;
@@ -63,7 +65,8 @@ pub fn crash_at<S: Store>(point: Point) -> (Report, bool) {
     (report, reached)
 }
 
-/// Every other pair of seeds uses a threshold low enough to checkpoint in a short incarnation.
+/// Whether this seed checkpoints early. Every other pair of seeds uses a threshold so low that even
+/// a short-lived process writes a checkpoint.
 fn is_early(seed: u64) -> bool {
     seed % 4 >= 2
 }

@@ -41,7 +41,7 @@ struct View<'a> {
 /// checker verifies that separately.
 ///
 /// # Errors
-/// The reason with which the store must reject the request.
+/// The error is the reason for which the store must reject the request.
 pub fn evaluate(model: &Model, at: i64, request: &Request) -> Result<Effect, Reason> {
     let mut view = View { model, at, changed: BTreeMap::new(), events: Vec::new() };
     let response = match request {
@@ -171,8 +171,8 @@ impl View<'_> {
         Ok(response)
     }
 
-    /// Evaluates the compares along the taken path, including nested ones. As in etcd, all of them
-    /// see the state before the transaction.
+    /// Evaluates the compares of a transaction and of the nested ones in the taken branches, and
+    /// appends the results to `path`. As in etcd, all of them see the state before the transaction.
     fn choose(&self, request: &TxnRequest, path: &mut Vec<bool>) {
         let holds = request.compare.iter().all(|compare| self.compare(compare));
         path.push(holds);

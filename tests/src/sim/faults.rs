@@ -154,7 +154,7 @@ pub struct Coverage {
     pub refused: u64,
     /// WALs with an unreadable block that were repaired by accepting the loss.
     pub accepted: u64,
-    /// The situations with users and roles.
+    /// How often the runs reached each situation that involves users and roles.
     pub auth: AuthCoverage,
 }
 
@@ -250,7 +250,7 @@ impl fmt::Display for Coverage {
 mod tests {
     use super::*;
 
-    /// A printed set parses back to itself, and every drawn set can end a process.
+    /// A printed set parses back to itself, and every drawn set contains `Kill` or `Power`.
     #[test]
     fn names_round_trip() {
         for seed in 0..200 {

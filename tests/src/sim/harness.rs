@@ -34,7 +34,7 @@ pub struct Load {
     pub watchers: usize,
     /// Maximum think time between two requests of a client, in microseconds.
     pub think_us: u64,
-    /// Requests per client and incarnation; `None` is unlimited.
+    /// Requests per client between a start of the process and its end; `None` is unlimited.
     pub requests: Option<u64>,
     /// The parameters of the generated requests.
     pub mix: Mix,
@@ -48,9 +48,10 @@ pub struct Load {
     pub checkpoint_bytes: u64,
 }
 
-/// Lets a short incarnation fill several segments before a checkpoint is due.
+/// A checkpoint threshold at which even a short-lived process fills several WAL segments before a
+/// checkpoint is due.
 pub const CHECKPOINT_BYTES: u64 = 480 * 1024;
-/// Triggers a checkpoint within a few requests.
+/// A checkpoint threshold that triggers a checkpoint within a few requests.
 pub const CHECKPOINT_BYTES_EARLY: u64 = 48 * 1024;
 
 /// Watchers that connect at once in a reconnect storm.
@@ -74,7 +75,7 @@ pub struct Harness<S: Store> {
     failure: RefCell<Option<String>>,
     before: Cell<(Ending, MonoTime)>,
     pub(super) stage: Cell<Stage>,
-    /// The store reached `Stage::Serving` in this incarnation.
+    /// The store has reached `Stage::Serving` since the process last started.
     served: Cell<bool>,
     stopping: Cell<bool>,
     stop: Notify,
@@ -92,17 +93,18 @@ pub struct Harness<S: Store> {
     storms: Cell<u64>,
     /// Watchers currently connected as part of a storm.
     storm_watchers: Cell<usize>,
-    /// Watchers do not pause, so each must catch up soon.
+    /// While this is set, watchers make no random pauses, so each must catch up soon.
     reads_promptly: Cell<bool>,
     /// Client faults that had an effect.
     pub(super) coverage: RefCell<Coverage>,
-    /// Mute watchers of this incarnation that have had no matching event yet.
+    /// The watchers that never read, and for which no matching event has been published yet since
+    /// the process started.
     mute_idle: RefCell<Vec<WatchSpec>>,
     /// The observed rolling hashes, by Raft index.
     hashes: RefCell<BTreeMap<u64, u64>>,
 }
 
-/// The stage of a keyspace within one incarnation.
+/// The stage of a keyspace between a start of the process and its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stage {
     /// The store is being opened.
@@ -161,8 +163,8 @@ impl<S: Store> Harness<S> {
         self.failure.borrow().clone()
     }
 
-    /// The failure, if any, while the run waits for one of `stages`. An unexpected refusal counts,
-    /// because a store never leaves that stage.
+    /// The failure, if any, while the run waits for one of `stages`. `Stage::Refused` counts as a
+    /// failure unless it is awaited, because a store never leaves that stage.
     pub(super) fn failure_awaiting(&self, stages: &[Stage]) -> Option<String> {
         let refuses = self.stage.get() == Stage::Refused && !stages.contains(&Stage::Refused);
         let why = if refuses { self.refused.borrow().clone() } else { None };
@@ -189,8 +191,8 @@ impl<S: Store> Harness<S> {
         let (before, ended) = self.before.get();
         let served = self.served.replace(false);
         let ending = match before {
-            // This incarnation never served, so the previous one's possible loss is still
-            // unchecked.
+            // This process never served, so what the previous one may have lost is still unchecked.
+            // Keep the previous ending for the next recovery check.
             Ending::PowerLost | Ending::LossAccepted if !served => (before, ended),
             Ending::Closed | Ending::Killed if !served => (ending, ended),
             _ => (ending, now),
@@ -247,7 +249,7 @@ impl<S: Store> Harness<S> {
         Status { revision: store.revision(), compacted: store.compacted(), now: io.now() }
     }
 
-    /// The keyspace's task in one incarnation: open, serve, close.
+    /// The keyspace's task in one process: opens the store, serves clients, and closes it.
     pub(super) async fn run(self: Rc<Self>, io: Io) {
         let open_called_at = io.now();
         let (before, ended) = self.before.get();
@@ -297,7 +299,8 @@ impl<S: Store> Harness<S> {
         self.stage.set(Stage::Closed);
     }
 
-    /// Checks the store's users and roles. Changes of them are not published.
+    /// Checks the store's users and roles. This is also needed after each response, because a
+    /// change of them does not run the publish hook.
     fn observe_auth(&self, store: &S) {
         if let Some(shown) = store.auth() {
             self.record("auth", self.oracle.borrow_mut().auth.observe(&shown));
@@ -641,7 +644,8 @@ mod tests {
     use super::super::store::WatchSpec;
     use super::{check_watcher_count, take_woken};
 
-    /// A mute watcher counts as a fault only once a matching event is left unread.
+    /// A watcher that never reads counts as an injected fault only once it leaves a matching event
+    /// unread.
     #[test]
     fn a_mute_watcher_counts_when_there_is_something_to_read() {
         let spec = |key: &'static [u8]| WatchSpec {

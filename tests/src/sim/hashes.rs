@@ -62,9 +62,9 @@ impl Crc {
     }
 }
 
-/// The hash of the history up to `revision` in a store that is compacted at `compacted`.
-/// `remembered` selects the hash taken by a compaction at `revision`, which keeps a tombstone at
-/// that revision.
+/// The hash of the history up to `revision` in a store that is compacted at `compacted`. With
+/// `remembered`, returns the hash that a compaction at `revision` computes and saves. That differs
+/// because a compaction keeps a tombstone at its own revision.
 #[must_use]
 pub fn hash_kv(model: &Model, revision: i64, compacted: i64, remembered: bool) -> u32 {
     let last = |event: &Event, at: i64| {

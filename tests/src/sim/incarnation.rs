@@ -35,7 +35,8 @@ enum End {
 const BLOCK_BYTES: u64 = 4096;
 /// Maximum time after ENOSPC ends until the store retries its failed writes.
 const WRITABLE_AFTER: Duration = Duration::from_secs(10);
-/// Time after a misdirected write until the persisted watermark covers it.
+/// How long after a misdirected write the WAL's persisted watermark (its record of what is durable)
+/// covers that write. Only then is the damage not mistaken for a torn write.
 const WATERMARK_AFTER: Duration = Duration::from_secs(4);
 
 /// A damaged position in a file.
@@ -54,8 +55,8 @@ impl fmt::Display for DamagedFile {
 }
 
 impl<S: Store> Run<S> {
-    /// Runs one incarnation. Returns false if the run is over because a store correctly refused a
-    /// disk that cannot be repaired.
+    /// Runs the process from one start to its stop or crash. Returns false if the run is over
+    /// because a store correctly refused a disk that cannot be repaired.
     pub(super) fn run_incarnation(&mut self) -> Result<bool, String> {
         self.drawn = FaultSet::NONE;
         let before = self.world.fault_counts(self.machine);
@@ -193,7 +194,7 @@ impl<S: Store> Run<S> {
         self.harnesses.iter().for_each(|harness| harness.set_disk_faulty());
     }
 
-    /// Also allows `CannotCreateFile` errors.
+    /// Like `set_disk_faulty`, but also allows `CannotCreateFile` errors.
     fn set_disk_failing(&self) {
         self.set_disk_faulty();
         for harness in &self.harnesses {
@@ -204,7 +205,8 @@ impl<S: Store> Run<S> {
     /// Draws the disk faults that last for the whole incarnation.
     fn draw_disk_faults(&mut self) {
         let slow = self.wants(Fault::Slow, 4);
-        // These two take effect in the incarnation after the one that caused them.
+        // These two faults take effect only after the next start, so count them as drawn in every
+        // incarnation.
         for fault in [Fault::LateWrites, Fault::StalePages] {
             if self.faults.has(fault) {
                 self.drawn.insert(fault);
@@ -258,8 +260,8 @@ impl<S: Store> Run<S> {
         Ok(())
     }
 
-    /// Caches some of the files that are written with direct I/O, in pages that later writes fail
-    /// to invalidate. The next start must lose nothing and refuse nothing.
+    /// Makes the page cache stale for some of the files that are written with direct I/O: later
+    /// writes fail to invalidate their pages. The next start must still succeed, and lose nothing.
     fn leave_stale_pages(&mut self) {
         if !self.wants(Fault::StalePages, 2) {
             return;
@@ -299,8 +301,8 @@ impl<S: Store> Run<S> {
             [Fault::ClockJump, Fault::WallJump, Fault::Drift, Fault::Pause, Fault::ReconnectStorm];
         let is_checked = match self.drawn {
             drawn if drawn.has(Fault::Slow) => self.rng.coin(),
-            // Check less often without a slow disk: it finds less and costs many incarnations'
-            // time.
+            // Check less often without a slow disk: the check then finds fewer bugs, and takes as
+            // long as many incarnations.
             drawn if transient.into_iter().any(|fault| drawn.has(fault)) => self.rng.below(6) == 0,
             _ => false,
         };
@@ -335,7 +337,7 @@ impl<S: Store> Run<S> {
     fn corrupt_at_rest(&mut self, kind: CrashKind, fault: Fault) -> Result<bool, String> {
         self.close()?;
         self.finish(kind)?;
-        // Good pages would put off the refusal to a later start.
+        // Evict the page cache. Intact cached pages would hide the damage until a later start.
         self.world.drop_pages(self.machine);
         let harness = self.harnesses[self.rng.index(self.harnesses.len())].clone();
         let Some(damaged_file) = self.damage_file(&harness.setup.directory, fault) else {
@@ -425,7 +427,8 @@ impl<S: Store> Run<S> {
         harness.ended(Ending::Killed, self.world.ended_at(self.machine));
         match outcome {
             (Stage::Closed, _) => {}
-            // The remaining WAL has no checkpoint or prefix to start from.
+            // The repair is rightly refused: the remaining WAL has no checkpoint or prefix to start
+            // from.
             (_, Some(why)) if why.contains("restore this directory from a copy") => {
                 return Ok(false);
             }

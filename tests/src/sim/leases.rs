@@ -26,21 +26,23 @@ struct Lease {
     certain: bool,
     /// The lease existed when this incarnation began.
     recovered: bool,
-    /// A renewal was sent in this incarnation, which may have removed the restart's extra time.
+    /// A renewal was sent since the last start. It may have removed the extra election timeout that
+    /// a restart gives each lease.
     renew_called: bool,
-    /// Revocations with an unknown outcome. The lease may disappear at any time.
+    /// The number of revocations with an unknown outcome. If above 0, the lease may disappear at
+    /// any time.
     revokes_open: u64,
-    /// Grants with an unknown outcome. The lease may appear at any time.
+    /// The number of grants with an unknown outcome. If above 0, the lease may appear at any time.
     grants_open: u64,
     /// The lease was revoked while a grant was in flight, so their order is unknown.
     unclear: bool,
     /// The lease is gone, and no grant was sent since.
     dead: bool,
     generation: u64,
-    /// The grants and renewals acknowledged in this boot, in order. Each holds its return time and
-    /// the latest call time so far.
+    /// The grants and renewals acknowledged in this boot, in order. Each entry is (when the
+    /// response arrived, the latest time at which this or any earlier entry was sent).
     renewals: Vec<(MonoTime, MonoTime)>,
-    /// The return times of the grants among them.
+    /// When the responses to the grants in `renewals` arrived.
     grants: BTreeSet<MonoTime>,
     /// The latest time at which the TTL may have started, if known.
     began: Option<MonoTime>,
@@ -61,7 +63,8 @@ impl Lease {
         self.renewals.push((returned, latest.max(called)));
     }
 
-    /// The latest call time among the renewals acknowledged by `now`.
+    /// When the most recent of the renewals that were acknowledged by `now` was sent. The TTL runs
+    /// at least from then.
     fn renewed(&self, now: MonoTime) -> Option<MonoTime> {
         let count = self.renewals.partition_point(|(returned, _)| *returned <= now);
         self.renewals[..count].last().map(|(_, latest)| *latest)
@@ -142,7 +145,8 @@ impl LeaseChecker {
         self.alive.insert(id);
     }
 
-    /// Whether the grant sent when `known` was captured is the only grant since.
+    /// Whether no other grant of this id can have overlapped the grant that was sent when `known`
+    /// was captured.
     #[must_use]
     pub fn is_only_grant(&self, id: i64, known: LeaseKnowledge) -> bool {
         let alone = self.leases.get(&id).is_some_and(|lease| lease.grants_open == 1);
@@ -176,7 +180,8 @@ impl LeaseChecker {
         }
     }
 
-    /// Records that a renewal completed. If it succeeded, `now` bounds the time of its effect.
+    /// Records that a renewal completed. If it succeeded, `now` is given, and is the latest time at
+    /// which the TTL can have restarted.
     pub fn renew_finished(&mut self, id: i64, now: Option<MonoTime>) {
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.renews_open = lease.renews_open.saturating_sub(1);
@@ -348,7 +353,8 @@ impl LeaseChecker {
         let Some(lease) = self.leases.get(&id) else {
             return Err(format!("lease {id} ended and never began"));
         };
-        // One turn can apply the expiry and a new grant of the id. What ended is the earlier lease.
+        // The expiry and a new grant of the same id can be applied at the same instant. The lease
+        // that expired is then the earlier one, so ignore that grant.
         let known_by = if lease.grants.contains(&now) { MonoTime(now.0 - 1) } else { now };
         let until = self.guaranteed(lease, known_by);
         if now < until && lease.certain && lease.revokes_open == 0 {
@@ -384,7 +390,8 @@ impl LeaseChecker {
         }
         for (id, lease) in &mut self.leases {
             let there = shown.contains_key(id);
-            // `crashed` leaves a renewal only for leases that cannot have expired before the crash.
+            // `crashed` leaves `renewals` non-empty only for leases that cannot have expired before
+            // the crash. Only those must still exist.
             let sure = lease.certain && lease.revokes_open == 0 && !lease.dead;
             if lossless && sure && !there && !lease.renewals.is_empty() {
                 return Err(format!("lease {id} is lost"));
@@ -419,7 +426,7 @@ impl LeaseChecker {
     }
 
     /// Forgets which leases exist, because any grant or revocation may have been lost. Requests in
-    /// flight stay open.
+    /// flight are still counted as pending.
     pub fn forget(&mut self) {
         for (id, lease) in &mut self.leases {
             (lease.certain, lease.dead, lease.began) = (false, false, None);
@@ -462,7 +469,8 @@ mod tests {
         checker.check_seen(7, end + SECOND).expect("for a second nothing could end it");
     }
 
-    /// The earlier lease must still have lived for its whole TTL, and so must the new one.
+    /// If a lease expires at the instant at which its id is granted again, the expiry belongs to
+    /// the earlier lease, which must have lived for its whole TTL. So must the new lease.
     #[test]
     fn an_expiry_in_the_instant_of_a_new_grant_is_that_of_the_earlier_lease() {
         for (seconds, is_due) in [(4, false), (6, true)] {
@@ -474,7 +482,8 @@ mod tests {
         }
     }
 
-    /// A renewal extends the bound. While a renewal is pending there is no bound.
+    /// A renewal extends the time for which a lease may be visible. While a renewal is pending,
+    /// there is no limit.
     #[test]
     fn a_renewed_lease_seen_after_its_bound() {
         let (mut checker, at) = (checker(), MonoTime(0) + 4 * SECOND);

@@ -91,7 +91,8 @@ pub const DEFECTS: [Defect; 25] = [
 
 /// A larger step of the clock between two ticks counts as a jump.
 const JUMP_MIN: Duration = Duration::from_millis(500);
-/// A keyspace has this many watchers only during a reconnect storm.
+/// A keyspace has this many watchers only during a reconnect storm, which is how the mock detects
+/// one.
 const STORM_WATCHERS_MIN: usize = 20;
 
 #[derive(Clone)]

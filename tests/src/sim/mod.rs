@@ -10,15 +10,16 @@
 //!
 //! A *run* is the simulation of one seed. An *incarnation* is the process from one start to the
 //! next stop or crash. The checkers verify:
-//! - linearizability, with revisions as the witness: [`oracle`],
+//! - linearizability, using the order of revisions as the linearization order: [`oracle`],
 //! - the durability of each mode across kill -9 and power loss, that revisions never decrease, and
-//!   that a revision fence follows any possible loss of history: [`recovery`],
+//!   that any possible loss of history is followed by a *fence* (the store jumps its revision far
+//!   ahead and compacts everything before it): [`recovery`],
 //! - the watch guarantees: [`watches`],
 //! - that leases expire neither early nor late, and are never resurrected: [`leases`],
 //! - users, roles and the permissions of writes, in every third seed: [`auth`],
-//! - that accounted bytes, under load and idle, do not exceed the data that must be kept
-//!   ([`oracle`]); `engine/tests/heap.rs` measures the heap beyond them,
-//! - that the hub drops a watcher whose client is gone: [`harness`],
+//! - that the memory which the store accounts for, under load and idle, does not exceed the data
+//!   that must be kept ([`oracle`]); `engine/tests/heap.rs` measures the heap beyond that,
+//! - that the watch hub drops a watcher whose client is gone: [`harness`],
 //! - the state's rolling hash, across every lossless restart and at every index of a final WAL
 //!   replay: `audit`,
 //! - that no block of a WAL segment is overwritten: `blocks`,

@@ -107,7 +107,8 @@ impl Model {
         self.revision = revision;
     }
 
-    /// Advances the revision without any events, as a revision fence does.
+    /// Advances the revision without any events, as a store does after it may have lost writes (a
+    /// revision fence).
     pub fn jump(&mut self, revision: i64) {
         assert!(revision >= self.revision, "a fence to {revision} behind {}", self.revision);
         self.revision = revision;

@@ -1,11 +1,11 @@
 //! The oracle of one keyspace. It observes every request, response, publication and recovery, and
 //! reports any history that a correct store could not produce.
 //!
-//! Revisions serve as the linearization witness. Every change has exactly one revision. The oracle
-//! takes each revision's events from the store's publications, checks them against the previous
-//! state, and requires exactly one request or lease expiry to explain them. A response must equal
-//! the model's result at the revision in its header. That revision must lie between the highest one
-//! observed before the request and the store's revision at the response. Together this is strict
+//! Revisions give the linearization order. Every change has exactly one revision. The oracle takes
+//! each revision's events as the store publishes them, checks them against the previous state, and
+//! requires exactly one request or lease expiry to explain them. A response must equal the model's
+//! result at the revision in its header. That revision must lie between the highest one observed
+//! before the request and the store's revision at the response. Together this is strict
 //! serializability.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,7 +33,7 @@ use super::store::Mode;
 /// which applies to the store's own encoding.
 const REQUEST_BYTES_ALWAYS_ACCEPTED: usize = 55 * 1024;
 
-/// Upper bound on the accounted overhead of a version or a lease.
+/// Upper bound on the overhead that the store adds to its reported size for each version or lease.
 const RECORD_OVERHEAD_BYTES_MAX: u64 = 512;
 
 /// How long a store may take to free compacted history. A checkpoint in progress on a slow disk can
@@ -59,7 +59,7 @@ pub(super) struct Call {
     fresh: bool,
 }
 
-/// The revisions that the store reports at one moment.
+/// The store's current and compacted revision at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
     /// The current revision.
@@ -80,15 +80,18 @@ pub struct Oracle {
     pub(crate) auth: AuthChecker,
     next_call: u64,
     pub(super) pending: BTreeMap<u64, Call>,
-    /// Calls with an unknown outcome. They may still take effect in this incarnation.
+    /// Calls with an unknown outcome. They may still take effect until the process restarts.
     pub(super) unknown: BTreeMap<u64, Call>,
-    /// Revisions that no response has claimed yet, with their publication times.
+    /// Published revisions that no response accounts for yet, with their publication times.
     pub(super) unclaimed: BTreeMap<i64, MonoTime>,
-    /// The possible owners of the unclaimed revisions that have survived a fence.
+    /// For the revisions that no response accounts for and that have survived a loss of history (a
+    /// fence): the calls that could have created them.
     pub(super) candidates: Candidates,
-    /// Claimed revisions that may really belong to another request.
+    /// Revisions that were attributed to a revocation, but that another request may really have
+    /// created. That request's response can still account for them.
     shared: BTreeSet<i64>,
-    /// Publication times in this incarnation, which bound the revisions that must be flushed.
+    /// When each revision was published since the last start. This tells which revisions must have
+    /// been flushed before a power loss.
     pub(super) published: Vec<(MonoTime, i64)>,
     pub(super) floor: i64,
     pub(super) compacted_floor: i64,
@@ -97,14 +100,17 @@ pub struct Oracle {
     pub(super) compaction_times: Vec<(MonoTime, i64)>,
     /// The store has served at least once.
     pub(super) opened: bool,
-    /// The highest revision of earlier incarnations. A fence must exceed it.
+    /// The highest revision of earlier processes. A revision jump after a loss (a fence) must
+    /// exceed it.
     pub(super) highest: i64,
     pub(super) fence: Fence,
     /// The disk was full, slow or failing in this incarnation, which excuses `NoSpace` errors.
     pub(super) is_disk_faulty: bool,
-    /// Writes or syncs were made to fail in this incarnation, so a file may not be created.
+    /// Writes or syncs were made to fail since the last start, which excuses `CannotCreateFile`
+    /// errors.
     pub(super) is_disk_failing: bool,
-    /// The cluster may have etcd members, and refuses what would harm them.
+    /// The cluster may have etcd members, so it may refuse requests that would harm them
+    /// (`UnsafeForEtcd`).
     pub(crate) is_mixed: bool,
     /// When the store stopped itself in this incarnation.
     pub(super) stopped: Option<MonoTime>,
@@ -157,7 +163,8 @@ impl Oracle {
         self.floor
     }
 
-    /// Checks the accounted bytes under load. Recently compacted history may still be held.
+    /// Checks that the size which the store reports under load does not exceed the data that it
+    /// must keep. Recently compacted history may still be included.
     ///
     /// # Errors
     /// The store accounts for more than the bound.
@@ -169,7 +176,7 @@ impl Oracle {
         self.check_bytes_since(bytes, old.map_or(-1, |(_, compacted)| *compacted))
     }
 
-    /// Checks the accounted bytes of an idle store.
+    /// Checks that the size which an idle store reports does not exceed the data that it must keep.
     ///
     /// # Errors
     /// The store accounts for more than the data that it must keep.
@@ -185,8 +192,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Upper bound on the accounted bytes: the history since `compacted`, the live keys and the
-    /// leases, each with its overhead.
+    /// Upper bound on the size that the store may report: the history since `compacted`, the live
+    /// keys and the leases, each with its overhead.
     fn bytes_bound(&self, compacted: i64) -> u64 {
         let cost =
             |kv: &KeyValue| (kv.key.len() + kv.value.len()) as u64 + RECORD_OVERHEAD_BYTES_MAX;
@@ -210,8 +217,8 @@ impl Oracle {
         self.compacted_floor
     }
 
-    /// The `reported` compacted revision if a client requested it, or else the last acknowledged
-    /// one. Only a requested compaction excuses missing history.
+    /// Returns the `reported` compacted revision if a client requested that compaction, or else the
+    /// last acknowledged one. Only a requested compaction excuses missing history.
     #[must_use]
     pub fn requested_compaction(&self, reported: i64) -> i64 {
         if self.compactions.contains(&reported) { reported } else { self.compacted_floor }
@@ -258,7 +265,8 @@ impl Oracle {
         self.next_call
     }
 
-    /// Records a publication. `events` holds the revisions that the model does not have yet.
+    /// Records that the store has made new revisions visible. `events` holds the revisions that the
+    /// model does not have yet.
     ///
     /// # Errors
     /// The events or the compacted revision are inconsistent with the model.
@@ -335,7 +343,8 @@ impl Oracle {
                 before -= 1;
                 if matches!(request, Request::Revoke(_)) {
                     // The response does not show whether the lease still had keys. Another client
-                    // may have deleted the last key at this revision and get its response later.
+                    // may have deleted the last key at this revision and get its response later, so
+                    // let that response account for the revision too.
                     self.shared.insert(revision);
                 }
                 true
@@ -547,7 +556,8 @@ impl Oracle {
         self.leases.stalled(span);
     }
 
-    /// Allows a change of leader at any time, which adds an election timeout to every lease.
+    /// Tells the lease checker that the leader may change at any time, which adds an election
+    /// timeout to the remaining time of every lease.
     pub fn allow_elections(&mut self) {
         self.leases.election = self.election;
     }
@@ -576,10 +586,11 @@ impl Oracle {
         self.highest = self.highest.max(self.model.revision());
     }
 
-    /// Checks that every revision has an owner. Call it only when no request is pending.
+    /// Checks that every revision was created by some request or lease expiry. Call it only when no
+    /// request is pending.
     ///
     /// # Errors
-    /// A revision has no owner, or a lease expired too early.
+    /// Nothing explains a revision, or a lease expired too early.
     pub fn settle(&mut self) -> Verdict {
         super::claims::settle(self)
     }
@@ -597,7 +608,8 @@ impl Oracle {
             && self.auth.permits(call, &self.model, revision - 1, revision)
     }
 
-    /// If a lease expiry explains `revision`, returns whether that lease was due at `at`.
+    /// If the events of `revision` are those of a lease's expiry, checks that the lease was allowed
+    /// to expire at `at`. Returns `None` if they are not.
     pub(super) fn lease_end(&self, revision: i64, at: MonoTime) -> Option<Verdict> {
         let events = self.model.events(revision);
         let key = &events.first()?.kv.as_ref()?.key;

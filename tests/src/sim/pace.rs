@@ -37,7 +37,7 @@ impl Pace {
         }
     }
 
-    /// Draws the time until an incarnation is disturbed or ended. Most are short, because bugs
+    /// Draws the time until a fault hits the process or ends it. Most are short, because bugs
     /// cluster around startup and shutdown.
     #[must_use]
     pub fn incarnation_span(self, rng: &mut Rng, busy: bool) -> Duration {

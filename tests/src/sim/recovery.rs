@@ -10,7 +10,7 @@
 //! - Recovered revisions that were never published follow in order. Each is the complete effect of
 //!   exactly one unacknowledged request or lease expiry.
 //! - If an observed revision is lost, the current and the compacted revision jump above all
-//!   observed ones. If no loss is possible, they do not jump.
+//!   observed ones. This jump is the *fence*. If no loss is possible, they do not jump.
 
 use ringbolt_io::MonoTime;
 use ringbolt_proto::mvccpb::event::EventType;
@@ -38,7 +38,7 @@ pub struct Stored {
 /// The state of a store when it begins to serve.
 #[derive(Clone, Debug, Default)]
 pub struct Recovery {
-    /// The revisions, after any fence.
+    /// The revisions, after any jump for lost history (a fence).
     pub status: Status,
     /// When `open` was called.
     pub open_called_at: MonoTime,
@@ -48,7 +48,7 @@ pub struct Recovery {
     pub leases: Vec<(i64, i64)>,
 }
 
-/// How the previous incarnation ended.
+/// How the previous process ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     /// There was no previous incarnation.
@@ -77,7 +77,8 @@ impl Oracle {
     /// # Errors
     /// The state contradicts the history or the mode's durability guarantee.
     pub fn check_stored(&mut self, shown: &Stored, before: Ending, ended: MonoTime) -> Verdict {
-        // Attribute the revisions published before the crash first, then the recovered ones.
+        // First find the requests that created the revisions published before the crash. The second
+        // `settle` below does so for the recovered revisions.
         self.settle()?;
         let lossless = Oracle::is_lossless(self.mode, before);
         if let Some(auth) = &shown.auth {
@@ -85,7 +86,7 @@ impl Oracle {
         }
         self.fence.allowed |= !lossless;
         if self.is_fenced(&shown.status) {
-            // An earlier incarnation set a fence and died before it served.
+            // An earlier process jumped the revision (a fence) and died before it served.
             self.jump(&shown.status)?;
         } else if lossless {
             self.extend(shown, self.model.revision(), ended)?;
@@ -138,7 +139,8 @@ impl Oracle {
         let lossless = Oracle::is_lossless(self.mode, before);
         self.leases.recovered(&shown.leases, shown.open_called_at, lossless, self.election)?;
         self.leases.serving_started(shown.status.now);
-        // A fence is an ordinary write. If it is lost, the next startup sets it again.
+        // The revision jump (fence) is an ordinary write. If it is lost, the next startup makes it
+        // again.
         self.published.push((shown.status.now, revision));
         match state.iter().find(|kv| kv.lease != 0 && self.leases.is_dead(kv.lease)) {
             Some(kv) => Err(format!("{kv:?} is attached to a missing lease")),
@@ -156,7 +158,8 @@ impl Oracle {
         }
     }
 
-    /// Checks a recovery that may have lost a tail, but no write older than the flush bound.
+    /// Checks a recovery that may have lost the newest revisions, but no write that is old enough
+    /// to have been flushed. Rolls the model back to the recovered revision.
     fn shorten(&mut self, shown: &Stored, before: Ending, ended: MonoTime) -> Verdict {
         let kept = match (self.mode, before) {
             (Mode::Memory, _) | (_, Ending::LossAccepted) => 1,
@@ -209,7 +212,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Whether the store is compacted at its current revision although no client requested that.
+    /// Whether the store has made a fence (a revision jump after a possible loss). That shows as a
+    /// compaction at the current revision that no client requested.
     fn is_fenced(&self, status: &Status) -> bool {
         status.compacted == status.revision && !self.compactions.contains(&status.compacted)
     }
@@ -264,8 +268,8 @@ mod tests {
     use super::super::oracle::RECLAIM_TIME_MAX;
     use super::*;
 
-    /// After a kill right behind a compaction, WAL replay restores the compacted history. The next
-    /// incarnation gets the usual time to free it.
+    /// After a kill right after a compaction, WAL replay restores the compacted history. The
+    /// restarted store gets the usual time to free it.
     #[test]
     fn replayed_history_gets_time_to_be_reclaimed() {
         let mut oracle = Oracle::new(Mode::Safe, Duration::ZERO, Duration::ZERO);

@@ -29,7 +29,8 @@ use super::recovery::Stored;
 use super::request::{Failure, Outcome, Request, Response, header};
 use super::store::{Message, Mode, Setup, Store, WatchSpec};
 
-/// Bytes of events per pull. The value is small so that batches are often split.
+/// Bytes of events that a watcher takes from the hub at a time. The value is small so that batches
+/// are often split.
 const PULL_BYTES: usize = 2_000;
 /// Work per step of a read. The values are small so that most reads take several steps.
 const READ_STEP: Budget = Budget { keys: 3, bytes: 2_000 };
@@ -110,7 +111,8 @@ impl ReplicaStore {
             max_txn_ops: replica.config().max_txn_ops,
             max_request_bytes: replica.config().max_request_bytes,
         };
-        // From one event per step to hundreds, so that small revisions are published in steps too.
+        // Draw the size of a publishing step, from one event to hundreds, so that even small
+        // revisions are sometimes published in several steps.
         let hub = replica.new_hub(1 << (io.random_u64() % 16));
         Rc::new(ReplicaStore { io: io.clone(), replica, hub, limits })
     }
@@ -119,7 +121,7 @@ impl ReplicaStore {
         if principal == Principal::Server {
             let is_physical = matches!(&command, Command::Compact(request) if request.physical);
             let result = self.replica.propose(command).await.map_err(failure);
-            // As an operator does after such a compaction.
+            // Defragment after a physical compaction, as an operator does.
             if is_physical && result.is_ok() {
                 self.replica.defragment().await.expect("there is no memory limit");
             }

@@ -12,7 +12,8 @@ use super::oracle::{Oracle, Verdict};
 use super::request::Request;
 
 impl Oracle {
-    /// Whether a client requested a compaction at `revision`, or a known fence made it.
+    /// Whether a compaction at `revision` is explained: a client requested it, or it is part of a
+    /// known revision jump after a loss (a fence).
     #[must_use]
     pub fn is_compaction_requested(&self, revision: i64) -> bool {
         self.compactions.contains(&revision)
@@ -31,12 +32,13 @@ impl Oracle {
         }
     }
 
-    /// Continues the history from the keys `kept` at a fence. A request with an unknown outcome
-    /// may still take effect after it, unless it owns a revision that survived. All changes up to
-    /// `flushed` must have survived.
+    /// Restarts the model at a fence (the revision jump after a loss of history), from the
+    /// surviving keys `kept`. All changes up to revision `flushed` must have survived. A request
+    /// with an unknown outcome may still take effect after the fence, unless it created a revision
+    /// that survived.
     ///
     /// # Errors
-    /// The fence is too low, a flushed change is lost, or an earlier revision has no owner.
+    /// The fence is too low, a flushed change is lost, or no request explains an earlier revision.
     pub fn restart_at_fence(
         &mut self,
         fence: i64,
@@ -61,8 +63,8 @@ impl Oracle {
         Ok(())
     }
 
-    /// Continues the history of users and roles from the store behind a fence. Call it after
-    /// [`Oracle::restart_at_fence`], which needs the old history.
+    /// Restarts the history of users and roles from the auth store that is `shown` after a fence.
+    /// Call it after [`Oracle::restart_at_fence`], which needs the old history.
     ///
     /// # Errors
     /// A change before the revision `flushed` is lost.
@@ -80,8 +82,10 @@ impl Oracle {
         known.map(|kv| kv.mod_revision).max().unwrap_or(0)
     }
 
-    /// Each key must be as it was at `flushed`, or have a later change that can be explained. The
-    /// fence has compacted the events themselves. The calls `owners` explain earlier changes.
+    /// Checks that the changes up to revision `flushed` have survived a loss. The fence has
+    /// compacted their events, so this compares keys: each must be in `kept` as it was at
+    /// `flushed`, unless a later change explains the difference. The calls in `owners` already
+    /// explain earlier revisions, so they cannot explain a missing key.
     fn check_flushed(&self, kept: &[KeyValue], flushed: i64, owners: &BTreeSet<u64>) -> Verdict {
         let expected = self.model.state(flushed);
         if let Some(old) =
@@ -151,7 +155,8 @@ mod tests {
         oracle.restart_at_fence(FENCE, oracle.model.state(survived), None).expect("a valid fence");
     }
 
-    /// The leader applies a forwarded put and loses it. The follower proposes it again.
+    /// The leader applies a forwarded put and loses it. The follower proposes it again after the
+    /// fence. The oracle accepts that, because the surviving history has the put only once.
     #[test]
     fn a_request_takes_effect_again_after_its_revision_was_lost() {
         let mut oracle = after_timeouts(&[put("a"), put("b")]);
@@ -162,7 +167,8 @@ mod tests {
         oracle.settle().expect("the surviving history has it once");
     }
 
-    /// This holds for a request that has timed out, and for one that is in flight at the fence.
+    /// A request whose revision has survived a fence must not take effect a second time, whether it
+    /// had timed out before the fence or was still in flight.
     #[test]
     fn a_request_whose_revision_survived_must_not_take_effect_again() {
         for is_in_flight in [false, true] {
@@ -185,7 +191,8 @@ mod tests {
         }
     }
 
-    /// Both deletions explain revision 3, and only the first explains the one after the fence.
+    /// Either deletion could have created revision 3, but only the range deletion explains the
+    /// revision after the fence. The oracle must then attribute revision 3 to the other deletion.
     #[test]
     fn a_revision_after_a_fence_can_change_the_owner_of_an_earlier_one() {
         let mut oracle = after_timeouts(&[put("a"), put("b"), delete("a", "c"), delete("a", "")]);

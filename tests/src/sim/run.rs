@@ -1,4 +1,5 @@
-//! One seeded run: a series of incarnations with faults, a quiet period, and the final checks.
+//! One seeded run: the process is repeatedly started, hit by faults, and stopped or crashed (each
+//! time is an *incarnation*). A quiet period and the final checks follow.
 
 use std::cell::RefCell;
 use std::panic::{self, AssertUnwindSafe, catch_unwind};
@@ -179,7 +180,7 @@ impl<S: Store> Run<S> {
         }
     }
 
-    /// Starts the process, with every keyspace on its home shard.
+    /// Starts the process, and opens every keyspace on its shard.
     pub(super) fn start(&mut self) {
         let (harnesses, shards) = (&self.harnesses, self.shards);
         self.world.start_shards(self.machine, shards, |shard, io| {

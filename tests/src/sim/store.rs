@@ -55,12 +55,13 @@ pub struct Setup {
     pub election_timeout: Duration,
     /// Minimum WAL bytes between two checkpoints.
     pub checkpoint_bytes: u64,
-    /// If set, each key of a write takes this long, so that much else happens inside one.
+    /// If set, a write is applied one key at a time, and each key takes this long, so that much
+    /// else happens in the middle of a write.
     pub slow_slices: Option<Duration>,
 }
 
 impl Setup {
-    /// A quarter of the runs have slow slices.
+    /// The `slow_slices` of a seed. A quarter of the runs apply their writes slowly.
     #[must_use]
     pub fn slow_slices_of(seed: u64) -> Option<Duration> {
         (seed % 4 == 3).then_some(Duration::from_micros(300))
@@ -168,7 +169,8 @@ pub trait Store: Sized + 'static {
     fn next(watch: &Self::Watch) -> impl Future<Output = Message>;
     /// The last applied index and the rolling hash at it, if the store has one.
     fn hash(&self) -> Option<(u64, u64)>;
-    /// The accounted bytes, which clients see as `dbSize`.
+    /// The store's logical size: the memory that its data would take with every value stored in
+    /// full.
     fn bytes(&self) -> u64;
     /// The number of registered watchers.
     fn watchers(&self) -> usize;

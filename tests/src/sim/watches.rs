@@ -190,7 +190,8 @@ mod tests {
         (oracle, WatchChecker::new(spec, Some(2)))
     }
 
-    /// A cancellation needs a requested compaction, whichever compacted revision the store reports.
+    /// A watcher may be cancelled only by a compaction that a client requested, whichever compacted
+    /// revision the store reports.
     #[test]
     fn an_unrequested_compaction_does_not_excuse_a_cancellation() {
         let (oracle, mut checker) = watched();
@@ -201,7 +202,8 @@ mod tests {
         checker.received(&Message::Compacted(4), oracle.model(), 4).expect("a client requested 4");
     }
 
-    /// A missing previous value needs a requested compaction too.
+    /// Likewise, an event may lack its previous value only after a compaction that a client
+    /// requested.
     #[test]
     fn an_unrequested_compaction_does_not_excuse_a_missing_prev_kv() {
         let (oracle, mut checker) = watched();

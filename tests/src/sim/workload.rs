@@ -18,7 +18,8 @@ use super::store::WatchSpec;
 const LEASE_IDS: u64 = 60;
 /// Above this many keys, range deletions mostly cover a few keys, so that the keyspace can grow.
 const KEYS_FEW: u64 = 100;
-/// An update pads its value to this size, at which it can be a patch.
+/// An update pads its value to this size, which is large enough for the store to keep it as a patch
+/// (its differences from another value).
 const UPDATED_VALUE_BYTES_MIN: usize = 400;
 
 /// The parameters of a keyspace's workload.
@@ -131,7 +132,8 @@ impl Generator {
         let filler =
             if long { self.rng.below(self.mix.value_bytes_max) } else { self.rng.below(30) };
         let len = value.len() + usize::try_from(filler).expect("a bounded number");
-        // One filler is shared by all values, and one by none. Both show shifted bytes.
+        // The filler is either the same in all values or random, so that values are similar or not.
+        // Neither is uniform, so bytes that end up at a wrong offset are noticed.
         let mut noise = self.rng.next_u64();
         let is_similar = self.rng.coin();
         value.extend((value.len()..len).map(|at| {
@@ -142,8 +144,9 @@ impl Generator {
         Bytes::from(value)
     }
 
-    /// Kubernetes' update: a small change of the version that a compare names, which the log and
-    /// the store can hold as a patch. The version may be outdated by the time it is applied.
+    /// Draws an update as Kubernetes makes it: a transaction that compares the key's revision and
+    /// changes a few bytes of its value. The log and the store can hold that as a patch. The
+    /// compared revision may be outdated by the time the update is applied.
     fn update(&mut self, oracle: &Oracle) -> TxnRequest {
         let key = self.key();
         let known = oracle.model().get(&key, oracle.model().revision()).cloned();
@@ -232,7 +235,8 @@ impl Generator {
         CompactionRequest { revision, physical: self.rng.below(4) == 0 }
     }
 
-    /// Sometimes picks the compacted revision, whose hash the store may have saved.
+    /// Draws the revision of a `HashKV` request. It is sometimes the compacted revision, whose hash
+    /// the store may have saved.
     fn hash_revision(&mut self, oracle: &Oracle) -> i64 {
         match self.rng.below(3) {
             0 => 0,
@@ -241,7 +245,8 @@ impl Generator {
         }
     }
 
-    /// Uses few ids, so that they are granted repeatedly. An id always has the same TTL.
+    /// Draws a grant. There are few lease ids, so that each is granted repeatedly. An id always has
+    /// the same TTL.
     fn grant(&mut self) -> LeaseGrantRequest {
         let number = self.rng.below(LEASE_IDS);
         let (least, most) = self.mix.lease_ttl_s;

@@ -23,7 +23,7 @@ pub enum Situation {
     Snapshot,
 }
 
-/// The name of each [`Situation`] in reports. Only a cluster reaches the last.
+/// The name of each [`Situation`] in reports. Only a cluster reaches the last situation.
 pub const NAMES: [&str; 9] = [
     "auth-changes",
     "auth-enabled",
@@ -55,7 +55,7 @@ impl AuthCoverage {
         NAMES.into_iter().zip(self.0)
     }
 
-    /// The counters that a single member can raise.
+    /// The counters of the situations that a single member, without a cluster, can reach.
     pub fn of_single_member(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.all().take(Situation::Snapshot as usize)
     }

@@ -1,7 +1,9 @@
-//! Checks the outcome of a request against the versions at which it can have been decided.
+//! Checks the outcome of a request against the versions of the auth store that can have been
+//! current when it was applied.
 //!
-//! A write's revision and a change's index give its place in the log, which lies between two
-//! observations of the store. A refusal has no place, so any version since the call may explain it.
+//! The revision of a write, or the index of an auth change, gives its position in the log, which
+//! lies between two observations of the auth store. A refusal has no position, so any version since
+//! the request was sent may explain it.
 
 use ringbolt_engine::Reason;
 
@@ -12,13 +14,14 @@ use crate::sim::model::Model;
 use crate::sim::oracle::{Call, Verdict};
 
 impl AuthChecker {
-    /// The possible stores from version `floor` on.
+    /// The possible contents of the auth store, from version `floor` on.
     fn since(&self, floor: Version) -> impl Iterator<Item = &AuthModel> {
         self.versions.range(floor..).flat_map(|(_, known)| &known.stores)
     }
 
-    /// The lowest and the highest version that the store can have had around an entry, given which
-    /// places certainly precede that entry and which certainly include it.
+    /// The lowest and the highest version that the auth store can have had when some log entry was
+    /// applied. `precedes` tells whether an observed position is certainly before that entry, and
+    /// `includes` whether it is certainly at or after it.
     fn bounds(
         &self,
         floor: Version,
@@ -31,8 +34,8 @@ impl AuthChecker {
         (low.map_or(floor, |(low, _)| low), high.map_or(self.version(), |(high, _)| high))
     }
 
-    /// Whether the permissions allow a write that found the keys at revision `before`, and left
-    /// them at `after`.
+    /// Whether some possible version of the auth store allows the write `call`, which took the keys
+    /// from revision `before` to revision `after`.
     pub(in crate::sim) fn permits(
         &self,
         call: &Call,
@@ -40,7 +43,8 @@ impl AuthChecker {
         before: i64,
         after: i64,
     ) -> bool {
-        // The versions between a fence and its first observation are unknown.
+        // The auth store is unknown between a fence (the revision jump after a loss) and the first
+        // observation after it, so allow the write.
         if before < self.start.revision {
             return true;
         }
@@ -50,7 +54,8 @@ impl AuthChecker {
         stores.any(|store| decide(store, call, keys, before).is_ok())
     }
 
-    /// Checks a write that has succeeded; see [`AuthChecker::permits`].
+    /// Checks that the caller of a successful write had the permission for it; see
+    /// [`AuthChecker::permits`].
     pub(in crate::sim) fn check_allowed(
         &mut self,
         call: &Call,
@@ -71,7 +76,8 @@ impl AuthChecker {
     /// cause must.
     ///
     /// # Errors
-    /// The write was denied although it is allowed, or was examined although it is forbidden.
+    /// The write was denied although it is allowed, or it got past the permission check although it
+    /// is forbidden.
     pub(in crate::sim) fn check_refused(
         &mut self,
         call: &Call,
@@ -83,7 +89,7 @@ impl AuthChecker {
                 (Err(reason), Some(Situation::Denied))
             }
             Reason::AuthOldRevision => (Err(reason), Some(Situation::StaleCredentials)),
-            // Admission decides these, before the permissions are looked at.
+            // These refusals come before the permission check, so they say nothing about it.
             Reason::NoSpace
             | Reason::RequestTooLarge
             | Reason::Compacted
@@ -100,7 +106,7 @@ impl AuthChecker {
         Ok(situation.is_some())
     }
 
-    /// Checks that the change `id` has taken effect at `index`.
+    /// Checks that the acknowledged auth change `id` has taken effect at log `index`.
     pub(in crate::sim) fn check_changed(&mut self, id: u64, floor: Version, index: u64) -> Verdict {
         let open = self.open.remove(&id).expect("a change is open until it returns");
         let (low, high) = self.bounds(floor, |at| at.index < index, |at| at.index >= index);
@@ -116,8 +122,8 @@ impl AuthChecker {
         Ok(())
     }
 
-    /// Checks that the change `id` had no effect. Returns whether the store explains its refusal;
-    /// if not, another cause must.
+    /// Checks that the refused auth change `id` had no effect. Returns whether the auth store
+    /// explains the refusal; if not, another cause must.
     ///
     /// # Errors
     /// The change has taken effect.
@@ -137,7 +143,7 @@ impl AuthChecker {
     }
 }
 
-/// The decision on a write when the keys are at revision `at`.
+/// Whether the auth store `store` allows the write `call` when the keys are at revision `at`.
 fn decide(store: &AuthModel, call: &Call, keys: &Model, at: i64) -> Result<(), Reason> {
     let leased = |id: i64| keys.leased(id, at).into_iter().map(|kv| kv.key).collect();
     store.authorize(&call.principal, &call.request, &leased)

@@ -5,9 +5,10 @@
 //! - each new version follows from the last by changes that clients have sent, each used once,
 //! - a version has the same content, and the same place in the log, on every member and in every
 //!   incarnation, whether it came from the log, a checkpoint or a snapshot,
-//! - each change and each write has the outcome that the model gives at its place: `decisions`.
+//! - each change and each write has the outcome that the model gives at its position in the log
+//!   (see `decisions`).
 //!
-//! A denied write owns no revision, so the oracle reports any effect that it has.
+//! A denied write cannot explain any revision, so the oracle reports any effect that it has.
 
 pub mod coverage;
 mod decisions;
@@ -26,8 +27,8 @@ use coverage::{AuthCoverage, Situation};
 use model::AuthModel;
 pub use model::Version;
 
-/// Whether the clients of this seed use users and roles. The other seeds keep all their requests
-/// for keys and leases.
+/// Whether the clients of this seed use users and roles. In the other seeds, all requests are for
+/// keys and leases.
 #[must_use]
 pub fn is_used_by(seed: u64) -> bool {
     seed.is_multiple_of(3)
@@ -56,34 +57,37 @@ impl Shown {
     }
 }
 
-/// What is known of one version.
+/// What is known about one version of the auth store.
 #[derive(Default)]
 struct Known {
     /// The possible contents. Only a version that was never seen can have several.
     stores: Vec<AuthModel>,
-    /// The first and the last place at which it was seen.
+    /// The first and the last log position at which this version was seen.
     seen: Option<(Position, Position)>,
 }
 
-/// A change whose client has no result.
+/// A change of users or roles that was sent, and whose client has no result yet.
 struct Open {
     principal: Principal,
     change: AuthChange,
-    /// It has certainly taken effect.
+    /// The change has certainly taken effect.
     is_applied: bool,
 }
 
-/// The stores that the orders of a set of calls give, and whether each leads to the target.
+/// The memo of `search`. For each set of calls: the auth stores that result from applying them in
+/// different orders, and whether the target can be reached from each.
 type Visited = BTreeMap<BTreeSet<u64>, Vec<(AuthModel, bool)>>;
 
 /// Checks the auth store of one keyspace.
 pub struct AuthChecker {
     versions: BTreeMap<Version, Known>,
-    /// By the oracle's call id.
+    /// The changes without a result, by the oracle's call id.
     open: BTreeMap<u64, Open>,
-    /// Where the known history begins. A fence in a cluster moves it.
+    /// Where the known history begins. It moves when a cluster loses history and jumps its revision
+    /// (a fence).
     start: Position,
-    /// A cluster takes no change until its members have agreed on a format level.
+    /// A cluster may refuse changes with `NotCapable` until its members have agreed on a format
+    /// level.
     pub(crate) is_cluster: bool,
     pub(crate) coverage: AuthCoverage,
 }
@@ -102,18 +106,19 @@ impl Default for AuthChecker {
 }
 
 impl AuthChecker {
-    /// The newest store that any member has shown.
+    /// The newest auth store that any member has shown.
     fn latest(&self) -> &AuthModel {
         &self.versions.values().next_back().expect("there is always a version").stores[0]
     }
 
-    /// The newest version. A request that is sent now is decided at this one or a later one.
+    /// The newest version of the auth store. A request that is sent now is authorized against this
+    /// version or a later one.
     #[must_use]
     pub fn version(&self) -> Version {
         self.latest().version
     }
 
-    /// Counts a situation that matters only if there is a role to lose.
+    /// Counts a situation, such as a restart, only if some role exists that a bug could lose in it.
     pub(crate) fn count_with_roles(&mut self, situation: Situation) {
         if !self.latest().roles.is_empty() {
             self.coverage.count(situation);
@@ -126,7 +131,7 @@ impl AuthChecker {
         self.open.insert(id, Open { principal, change, is_applied: false });
     }
 
-    /// Checks the store that a member shows, and adds it to the history if it is new.
+    /// Checks the auth store that a member shows, and adds it to the history if it is new.
     ///
     /// # Errors
     /// The store contradicts the history, or no changes explain it.
@@ -167,7 +172,8 @@ impl AuthChecker {
         Ok(())
     }
 
-    /// Adds the versions along every sequence of open changes that leads to `target`.
+    /// Finds every order of the pending changes that leads from the newest auth store to `target`,
+    /// and records the versions along the way. Fails if there is no such order.
     fn explain(&mut self, target: &AuthModel) -> Verdict {
         let mut visited = Visited::new();
         if !self.search(self.latest().clone(), target, BTreeSet::new(), &mut visited) {
@@ -191,8 +197,9 @@ impl AuthChecker {
         Ok(())
     }
 
-    /// Whether the calls that are not yet `used` lead to `target`. Most orders of the same calls
-    /// give the same store, which is searched once: ten calls have millions of orders.
+    /// Whether some order of the pending changes that are not yet `used` leads from `from` to
+    /// `target`. Ten changes have millions of orders, but most give the same store, so `visited`
+    /// lets each store be searched only once.
     fn search(
         &self,
         from: AuthModel,
@@ -220,8 +227,9 @@ impl AuthChecker {
         leads
     }
 
-    /// Checks the store that a single member has recovered. It must be the newest one if the
-    /// restart `is_lossless`, and else no older than the writes that have survived.
+    /// Checks the auth store that a single member has recovered. If the restart `is_lossless`, it
+    /// must be the newest version. Otherwise it must include every change that preceded a surviving
+    /// write.
     ///
     /// # Errors
     /// A change is lost, or the store contradicts the history.
@@ -230,8 +238,8 @@ impl AuthChecker {
         if is_lossless && version < newest {
             return Err(format!("{version:?} is recovered, and {newest:?} was applied"));
         }
-        // The entries of the restart reuse the indexes of a lost tail, so only a surviving write
-        // proves that a version was not in that tail.
+        // The entries that the restart appends reuse the log indexes of lost entries, so the index
+        // proves nothing. Only a surviving later write proves that a version must have survived.
         if let Some(kept) = self.newest_before(shown.at.revision).filter(|kept| version < *kept) {
             return Err(format!("{version:?} is recovered, with a write that followed {kept:?}"));
         }
@@ -252,8 +260,8 @@ impl AuthChecker {
         self.versions.iter().rfind(|(_, known)| is_before(known)).map(|(version, _)| *version)
     }
 
-    /// Continues the history of a cluster from the store behind a fence. Whatever precedes the
-    /// revision `flushed` must have survived.
+    /// Restarts the history from the auth store that a cluster shows after a fence (the revision
+    /// jump after a loss). Every change before the revision `flushed` must have survived.
     ///
     /// # Errors
     /// A flushed change is lost.

@@ -16,8 +16,8 @@ use crate::sim::request::Request;
 
 pub(super) const ROOT: &str = "root";
 
-/// Identifies a state of the auth store, and grows with every change: enabling keeps the auth
-/// revision, and all other changes raise it.
+/// Identifies a state of the auth store, and grows with every change. Enabling auth leaves the auth
+/// revision as it is and only sets the flag; all other changes raise the revision.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
     pub(super) revision: u64,
@@ -83,7 +83,7 @@ impl AuthModel {
         Ok(next)
     }
 
-    /// Returns whether the change raises the auth revision.
+    /// Applies `change`. Returns whether it raises the auth revision.
     fn apply(&mut self, change: &AuthChange) -> Result<bool, Reason> {
         let demotes_root = match change {
             AuthChange::UserDelete { user: name } | AuthChange::RoleDelete { role: name } => {
@@ -153,8 +153,10 @@ impl AuthModel {
         self.roles.get_mut(name).ok_or(Reason::RoleNotFound)
     }
 
-    /// A lower bound on the number of changes that lead to `target`. No change serves two roles,
-    /// and only the loss of a role reaches several users at once.
+    /// A lower bound on the number of changes that lead to `target`, for pruning the search. It
+    /// counts the users and roles that differ, since a change affects only one of them. The
+    /// exception, deleting a role, takes it from many users, so a user who only lost roles is not
+    /// counted.
     pub(super) fn changes_min_to(&self, target: &AuthModel) -> u64 {
         let needs_change = |(name, due): &(&String, &User)| {
             self.users.get(*name).is_none_or(|user| {
@@ -199,7 +201,8 @@ impl AuthModel {
         )
     }
 
-    /// The caller's name and the auth revision of its credentials, or `None` if it is not checked.
+    /// The caller's name and the auth revision of its credentials, or `None` if no permission check
+    /// applies, because auth is disabled or the caller is the server.
     fn caller<'a>(&self, principal: &'a Principal) -> Result<Option<(&'a str, u64)>, Reason> {
         match principal {
             Principal::Anonymous if self.version.is_enabled => Err(Reason::UserEmpty),
@@ -210,14 +213,16 @@ impl AuthModel {
         }
     }
 
-    /// Passes for every caller who may do everything.
+    /// Succeeds if the caller may do everything: it has the root role, or no permission check
+    /// applies.
     pub(super) fn check_admin(&self, principal: &Principal) -> Result<(), Reason> {
         let Some((name, _)) = self.caller(principal)? else { return Ok(()) };
         let user = self.users.get(name).ok_or(Reason::UserNotFound)?;
         require(user.roles.contains(ROOT), Reason::PermissionDenied)
     }
 
-    /// A range is covered if its first key is, and so is the end of every permission inside it.
+    /// Whether the user's permissions together cover the needed range. They do if they cover its
+    /// first key, and also the key at which each permission ends, if that is inside the range.
     fn covers(&self, user: &User, (access, key, range_end): &Need) -> bool {
         let granted = user.roles.iter().filter_map(|role| self.roles.get(role)).flatten();
         let granted = granted.filter(|(_, kind)| [*access, Type::Readwrite].contains(kind));
@@ -257,7 +262,7 @@ fn add_delete(delete: &DeleteRangeRequest, needs: &mut Vec<Need>) {
     }
 }
 
-/// Both branches count, whichever would run.
+/// Adds the accesses that a transaction needs. Both branches count, whichever would run.
 fn add_txn(txn: &TxnRequest, leased: &dyn Fn(i64) -> Vec<Bytes>, needs: &mut Vec<Need>) {
     needs.extend(txn.compare.iter().map(|it| (Type::Read, it.key.clone(), it.range_end.clone())));
     for op in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {

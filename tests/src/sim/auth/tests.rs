@@ -1,4 +1,5 @@
-//! Shows the oracle histories that a faulty store would produce, and expects it to object.
+//! Tests that feed the oracle histories that a faulty store would produce, and expect it to report
+//! them.
 
 use std::time::Duration;
 
@@ -54,7 +55,8 @@ impl Script {
         Status { revision: self.oracle.model().revision(), compacted: -1, now: MonoTime(0) }
     }
 
-    /// Sends a change and applies it, without showing the store.
+    /// Sends an auth change and applies it to the store, without letting the oracle observe the
+    /// result.
     fn apply(&mut self, change: &AuthChange) -> u64 {
         self.store = self.store.changed(&Principal::Server, change).expect("a valid change");
         self.index += 1;
@@ -100,8 +102,8 @@ fn a_write_must_be_denied_exactly_if_it_is_forbidden() {
     }
 }
 
-/// The write was allowed when it was sent. Only its place in the log counts, also if its client
-/// has given up.
+/// A write that was allowed when it was sent must still not be applied after its permission is
+/// lost. Only its position in the log counts, even if its client has given up.
 #[test]
 fn a_write_must_not_follow_the_loss_of_its_permission() {
     for (is_write_first, has_response) in
@@ -143,12 +145,13 @@ fn a_store_must_be_the_same_at_the_same_index() {
     script.oracle.auth.recovered(&shown, true).expect_err("a restart may not");
     shown.at.revision += 1;
     script.oracle.auth.recovered(&shown, false).expect_err("nor keep a later write");
-    // The entries of the restart may reach beyond the index of a lost change.
+    // The entries that the restart appends may have higher indexes than a lost change.
     (shown.at.index, shown.at.revision) = (2, shown.at.revision - 1);
     script.oracle.auth.recovered(&shown, false).expect("unless it may lose the log");
 }
 
-/// A slow member shows a version that the others went through unobserved, in either order.
+/// Two concurrent changes are applied unobserved. A slow member may then show the version in
+/// between for either order, but no member may show the other order afterwards.
 #[test]
 fn concurrent_changes_may_have_any_order() {
     let add = |role: &str| AuthChange::RoleAdd { role: role.into() };
@@ -165,7 +168,8 @@ fn concurrent_changes_may_have_any_order() {
     script.oracle.auth.observe(&other).expect_err("so x did not");
 }
 
-/// A list of all their orders would not fit into memory.
+/// The checker copes with ten changes between two observations, although a list of all their orders
+/// would not fit into memory.
 #[test]
 fn ten_changes_may_be_unobserved() {
     let mut script = Script::new();

@@ -11,7 +11,7 @@ use crate::sim::oracle::Oracle;
 use crate::sim::request::Request;
 use crate::sim::workload::Generator;
 
-/// Few names, so that changes conflict. The first after `root` are drawn most often.
+/// Few names, so that changes conflict. Repeated names are drawn more often.
 const USERS: [&str; 5] = [ROOT, "ada", "ada", "bob", "cy"];
 const ROLES: [&str; 7] = [ROOT, "dev", "dev", "dev", "ops", "ops", "qa"];
 
@@ -97,7 +97,7 @@ impl Generator {
                 AuthChange::RoleGrantPermission { role, permission }
             }
             _ => {
-                // An index behind the last permission asks for one that is not granted.
+                // An index past the last permission means: revoke a permission that is not granted.
                 let granted = store.roles.get(&role);
                 let at = self.rng().index(granted.map_or(0, |granted| granted.len()) + 1);
                 let range = granted.and_then(|granted| granted.keys().nth(at).cloned());
@@ -107,7 +107,7 @@ impl Generator {
         }
     }
 
-    /// Stands for a password's hash, which the engine only stores.
+    /// A random stand-in for a password hash, which the engine only stores.
     fn hash(&mut self) -> Bytes {
         format!("{:016x}", self.rng().next_u64()).into()
     }
