@@ -1,12 +1,13 @@
-//! The episode in which one of two followers is lost while the other is lagging, slow or distant.
+//! A scenario (episode) in which one of two followers is lost while the other is lagging, slow or
+//! distant.
 //!
 //! The leader and the remaining follower are still a quorum. Writes have to wait for that follower,
 //! but reads and renewals need only its heartbeats, so they must go on promptly, as in etcd.
 //!
-//! Before it is lost, the healthy follower acknowledges writes that the leader may not have
-//! committed yet. A comparison or a snapshot at the leader must include these writes, because
-//! etcd's leader always commits first. The exception is a snapshot beside a hung disk, which may
-//! lack them if it comes with the warning.
+//! Before it is lost, the healthy follower acknowledges writes to clients that the leader may not
+//! have committed yet. A compare-only transaction or a snapshot at the leader must include these
+//! writes, because in etcd the leader always commits first. The exception is a snapshot while the
+//! remaining follower's disk hangs: it may lack them if it comes with a warning.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -30,10 +31,11 @@ use crate::sim::oracle::Verdict;
 use crate::sim::request::Response;
 use crate::sim::store::Mode;
 
-/// The lag of reads and renewals. It allows for the interval of the probes, a round trip to a
-/// distant follower, and two slow flushes or the send buffers of a narrow link.
+/// The longest that reads and lease renewals may be delayed. It allows for the interval between
+/// probe requests, a round trip to a distant follower, and either two slow flushes or the send
+/// buffers of a low-bandwidth link.
 const PROMPT_LAG_MAX: Duration = Duration::from_millis(2500);
-/// How long the bare quorum is probed.
+/// How long probe requests are sent while only the leader and one follower are left.
 const BARE_TIME: Duration = Duration::from_secs(4);
 /// A lagging follower has a link of 1 Mbit/s, and a backlog that takes 8 s on that link.
 const LAGGING_BYTES_PER_S: u64 = 125_000;
@@ -45,15 +47,15 @@ const DISTANT_MS: (u64, u64) = (50, 300);
 const ACKNOWLEDGEMENT_MS: (u64, u64) = (5, 150);
 /// The time in which the leader must notice that a follower's disk has stopped.
 const NOTICE_TIME: Duration = Duration::from_secs(1);
-/// The time for a put through the healthy follower.
+/// The time limit for a put through the healthy follower.
 const PUT_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// What is wrong with the follower that remains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Handicap {
-    /// Its narrow link is busy with a burst of writes.
+    /// Its low-bandwidth link is busy with a burst of writes.
     Lagging,
-    /// It was cut off during that burst, and catches up over the narrow link.
+    /// It was cut off during a burst of writes, and catches up over a low-bandwidth link.
     Returning,
     SlowDisk,
     HungDisk,
@@ -63,7 +65,7 @@ enum Handicap {
     Stalling,
 }
 
-/// Each handicap, with the counter of its episodes.
+/// Each handicap, with the name of the coverage counter for its episodes.
 const HANDICAPS: [(Handicap, &str); 6] = [
     (Handicap::Lagging, "lagging"),
     (Handicap::Returning, "returning"),
@@ -72,7 +74,7 @@ const HANDICAPS: [(Handicap, &str); 6] = [
     (Handicap::HungDisk, "on-hung-disk"),
     (Handicap::Stalling, "stalling"),
 ];
-/// The first ones need no disk.
+/// This many entries at the start of `HANDICAPS` need no disk, and so also work in memory mode.
 const DISKLESS_HANDICAPS: usize = 3;
 
 /// What the leader is asked right after a follower has acknowledged a write.
@@ -85,7 +87,8 @@ enum Question {
 const KILLED: &str = "other-killed";
 const STOPPED: &str = "other-stopped";
 const CUT_OFF: &str = "other-cut-off";
-/// These count the answers of a leader that lacked an acknowledged write when it was asked.
+/// Coverage counters for the cases in which the leader had not yet applied an acknowledged write
+/// when it was asked, and its answer still included that write.
 const COMPARED: &str = "comparisons-delayed";
 const EXPORTED: &str = "snapshots-delayed";
 
@@ -103,11 +106,12 @@ pub(super) fn episode(run: &mut Run, mut probes: Probes, leader: usize) -> Verdi
     let has_disk = run.shared.settings.setup.mode != Mode::Memory;
     let choices = if has_disk { HANDICAPS.len() } else { DISKLESS_HANDICAPS };
     let (handicap, counter) = HANDICAPS[run.rng.index(choices)];
-    // An episode asks at most one question, so that one failure does not hide the others.
+    // An episode asks only one kind of question, or none, so that one failure does not hide others.
     let question = [Question::Comparison, Question::Snapshot].get(run.rng.index(3)).copied();
     run.enter(format!("while m{leader} leads, m{kept} is {handicap:?} and m{lost} is lost"));
     probes.remove(lost);
-    // A follower reads only what it has applied, so the others have to wait for themselves.
+    // A follower serves a read only after it has applied the log. Unless it is merely distant, its
+    // own handicap delays that, so do not probe through it.
     if handicap != Handicap::Distant {
         probes.remove(kept);
     }
@@ -140,7 +144,7 @@ fn impose(run: &mut Run, handicap: Handicap, node: usize, leader: usize) -> Dura
     let warm_up = up_to(&mut run.rng, 2 * NOTICE_TIME) * u32::from(run.rng.below(3) > 0);
     match handicap {
         Handicap::Lagging | Handicap::Returning => {
-            // Their compactions would shrink the backlog.
+            // Pause the other clients: their compactions would shrink the backlog.
             run.shared.are_clients_paused.set(true);
             run.shape_links(node, UNTIL_HEALED, narrow(LAGGING_BYTES_PER_S));
             for _ in 0..BACKLOG_VALUES {
@@ -202,7 +206,8 @@ fn lose(run: &mut Run, node: usize) {
     run.shared.count(how);
 }
 
-/// The leader may wait or fail, but an answer must include `acknowledged` if it still leads.
+/// Sends `question` to the leader. It may wait or fail, but if it answers while it still leads, the
+/// answer must include the revision `acknowledged`.
 fn ask_leader(
     run: &Run,
     leader: usize,
@@ -237,7 +242,7 @@ fn ask_leader(
     });
 }
 
-/// Takes the server's steps for a transaction that only compares, and returns its revision.
+/// Runs a transaction that only compares, as the server would, and returns its revision.
 async fn compare(replica: &Replica) -> Option<i64> {
     let compare = vec![Compare { key: KEY.into(), ..Compare::default() }];
     let txn = TxnRequest { compare, ..TxnRequest::default() };
@@ -248,7 +253,8 @@ async fn compare(replica: &Replica) -> Option<i64> {
     Some(read::txn(&replica.state(), &txn).ok()?.header?.revision)
 }
 
-/// Takes the server's steps for a snapshot, and returns its revision if it must be current.
+/// Begins a snapshot as the server would, and returns its revision. Returns `None` if it fails, or
+/// if it may be stale because a disk hangs and the quorum has not confirmed it.
 async fn export(replica: &Rc<Replica>, is_disk_hung: bool) -> Option<i64> {
     let is_confirmed = snapshot_barrier(replica).await.ok()?;
     if is_disk_hung && !is_confirmed {

@@ -21,9 +21,10 @@ use crate::sim::workload::Generator;
 
 const CLIENTS_PER_MEMBER: usize = 2;
 pub(super) const WATCHERS_PER_MEMBER: usize = 2;
-/// The leases that keepers renew. No client revokes them, so any early end is the cluster's fault.
+/// The ids of the leases that `keep_leases` renews. No client revokes them, so any early end is the
+/// cluster's fault.
 const KEPT_LEASES: std::ops::Range<i64> = 100..103;
-/// The leases of probes, which no client revokes either.
+/// The lease ids of the availability probes (see `probes`). No client revokes these either.
 pub(super) const PROBE_LEASES: std::ops::Range<i64> = 1_000..2_000;
 
 struct Client {
@@ -89,7 +90,8 @@ impl Drop for Connected {
 }
 
 impl Client {
-    /// Waits for up to `most`. Returns whether a request may follow: a learner serves none.
+    /// Waits for a random time of up to `most`. Returns whether the client may then send a request.
+    /// It may not while clients are paused or stopped, or if its member is a learner.
     async fn think(&mut self, most: Duration) -> bool {
         let may_send = || {
             let is_voter = self.member.serving().is_some_and(|it| !it.replica.is_learner());
@@ -124,20 +126,24 @@ impl Client {
         loop {
             let (principal, request) = self.generator.call(oracle);
             return match request {
-                // A hash is local to a member, and the final check compares those.
+                // Skip `HashKV`: its result is local to a member, and the final check compares the
+                // members' hashes.
                 Request::HashKv(_) => continue,
                 Request::Revoke(revoke) if KEPT_LEASES.contains(&revoke.id) => continue,
                 Request::Revoke(revoke) if PROBE_LEASES.contains(&revoke.id) => continue,
-                // It could remove events before any member has published them.
+                // A compaction beyond the observed revisions could remove events before any member
+                // has published them to the checker.
                 Request::Compact(compact) if compact.revision > oracle.floor() => continue,
-                // A mixed member checks these callers before it proposes, on its own state.
+                // While etcd members may exist, a member authorizes these requests on its own,
+                // possibly stale, state before it proposes them. So send them as the server.
                 Request::Compact(_) if self.is_mixed() => (Principal::Server, request),
                 Request::Grant(_) | Request::Revoke(_)
                     if self.is_mixed() && principal == Principal::Anonymous =>
                 {
                     (Principal::Server, request)
                 }
-                // etcd may keep the old rights beside a repeated grant, which the model does not.
+                // If a range is granted again with another type, etcd may keep the old rights too,
+                // which the model does not. So always grant the same type.
                 Request::Auth(AuthChange::RoleGrantPermission { role, mut permission })
                     if self.shared.settings.is_mixed =>
                 {
@@ -178,13 +184,15 @@ impl Client {
         let was_mixed = self.is_mixed();
         let outcome = self.io.timeout(timeout, self.store.execute(principal, request)).await;
         let outcome = match outcome.unwrap_or(Err(Failure::Unknown)) {
-            // etcd's entries report the index before their own. Around the finish, either holds.
+            // An entry in etcd's log format reports the index before its own. If the move from etcd
+            // finished during the call, the format is unknown, and so is the index.
             Ok(Response::Auth(index)) if self.is_mixed() => Ok(Response::Auth(index + 1)),
             Ok(Response::Auth(_)) if was_mixed => Err(Failure::Unknown),
             outcome => outcome,
         };
         in_flight.1 = None;
-        // Grants and revocations need not publish anything.
+        // A lease grant or revocation may not run the publish hook, so check the member's state
+        // now.
         self.member.observe(shared);
         let verdict = shared.history.borrow_mut().returned(call, &outcome, shared.clock.now());
         shared.record(&self.member, verdict);

@@ -27,7 +27,7 @@ const SITUATIONS: [&str; 13] = [
 /// A title, and the counters that are reported under it.
 pub type Group = (&'static str, Vec<&'static str>);
 
-/// What a batch of cluster runs is expected to reach.
+/// The coverage counters that a batch of cluster runs is expected to raise.
 #[must_use]
 pub fn groups() -> Vec<Group> {
     let episodes = MINORITY_EPISODES.iter().map(|(_, name)| *name).chain([FULL_LEADERS]);
@@ -40,7 +40,7 @@ pub fn groups() -> Vec<Group> {
     ]
 }
 
-/// What a batch of mixed runs is expected to reach.
+/// The coverage counters that a batch of runs with etcd members is expected to raise.
 #[must_use]
 pub fn mixed_groups() -> Vec<Group> {
     let faults = FAULTS.iter().filter(|(fault, _)| !mixed::EXCLUDED_FAULTS.contains(fault));
@@ -53,7 +53,7 @@ pub fn mixed_groups() -> Vec<Group> {
     ]
 }
 
-/// What a batch of runs with both fsync modes is expected to reach.
+/// The coverage counters that a batch of runs with both fsync modes is expected to raise.
 #[must_use]
 pub fn mode_groups() -> Vec<Group> {
     vec![("modes", [&modes::SITUATIONS[..], &["recoveries", "fences"]].concat())]

@@ -20,11 +20,11 @@ pub(crate) enum Remedy {
     MendDisk(usize),
 }
 
-/// The faults that are in force.
+/// The faults that are in effect.
 pub(crate) struct Disturbances {
     noise: Rc<Noise>,
     remedies: Vec<(Duration, Remedy)>,
-    /// The latency of each link while it has no fault.
+    /// The base latency of each link, to which it returns when a fault ends.
     zones: BTreeMap<(usize, usize), Duration>,
 }
 
@@ -101,7 +101,7 @@ impl Disturbances {
         self.remedies.iter().map(|(at, _)| *at)
     }
 
-    /// Ends the faults that last no longer than `time`.
+    /// Ends the faults that are due to end by `time`.
     pub(crate) fn end_by(&mut self, world: &mut World, time: Duration) {
         for (_, remedy) in self.remedies.extract_if(.., |(at, _)| *at <= time) {
             tracing::debug!("{remedy:?}");

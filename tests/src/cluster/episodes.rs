@@ -1,7 +1,8 @@
-//! Episodes: the cluster is healed, gets one kind of fault, and must serve its `probes` meanwhile.
+//! Episodes, which test availability. In an episode, all faults are ended, one kind of fault is
+//! injected, and the cluster must keep serving the clients in `probes` within time limits.
 //!
-//! The bounds are for etcd's default timeouts, so only dense runs have episodes. In every episode,
-//! no lease of a probe may expire, and no member may stop.
+//! The limits assume etcd's default timeouts, so only dense runs, which use those, have episodes.
+//! In every episode, no lease of a probe may expire, and no member may stop.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -21,12 +22,13 @@ use crate::sim::oracle::Verdict;
 use crate::sim::request::{Failure, Outcome, Request};
 use crate::sim::store::Mode;
 
-/// The lag of writes and renewals through a healthy majority: two election timeouts in which a sick
-/// leader yields, two for an election, and one for the request.
+/// The longest that writes and renewals through a healthy majority may be delayed: two election
+/// timeouts for a faulty leader to step down, two for an election, and one for the request.
 const LAG_MAX: Duration = Duration::from_secs(5);
-/// The lag while all members are equally sick, with an election.
+/// The longest delay while all members have the same fault, including an election.
 const ALL_SICK_LAG_MAX: Duration = Duration::from_secs(20);
-/// The lag of renewals while a large entry is sent. They wait only for the send buffers.
+/// The longest that renewals may be delayed while a large entry is sent. They wait only for the
+/// send buffers.
 const LARGE_ENTRY_RENEWAL_LAG_MAX: Duration = Duration::from_millis(1500);
 
 /// Maximum episodes in a run.
@@ -34,21 +36,23 @@ const EPISODES_MAX: u32 = 3;
 /// The time for late writes and slow operations of earlier faults to end, and for the effects of an
 /// episode's own fault to show after it has ended.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// How long a minority is sick.
+/// How long a minority of the members has its fault.
 const SICK_TIME: Duration = Duration::from_secs(10);
 /// The span of a fault that lasts until its episode heals it.
 pub(super) const UNTIL_HEALED: Duration = Duration::from_secs(3600);
-/// The size of the values that fill a disk, and the time in which they must.
+/// The size of the values that are put to fill a disk, and the time within which it must be full.
 const FILL_VALUE_BYTES: usize = 40_000;
 const FILL_TIME_MAX: Duration = Duration::from_secs(60);
-/// Their size beside a slow disk. A simulated WAL takes four full-sized values per flush, which is
-/// five a second at worst, while the probes offer twelve. The lag would only measure that queue.
+/// The size of those values if another member has a slow disk. A simulated WAL takes four
+/// full-sized values per flush, which is five a second at worst, while the probes send twelve. The
+/// measured delay would then only be that of the growing queue.
 const SLOW_FILL_VALUE_BYTES: usize = FILL_VALUE_BYTES / 5;
 /// The size of a large entry, and the bandwidth of its links: 5 to 10 Mbit/s.
 const LARGE_VALUE_BYTES: usize = 1_400_000;
 const LARGE_ENTRY_BYTES_PER_S: (u64, u64) = (625_000, 1_250_000);
 
-/// The faults that a majority must ride out, each with the counter of such episodes.
+/// The faults of a minority that the majority must ride out, each with the name of its coverage
+/// counter.
 pub(super) const MINORITY_EPISODES: [(Fault, &str); 7] = [
     (Fault::SlowDisk, "with-slow-disk"),
     (Fault::HungDisk, "with-hung-disk"),
@@ -66,17 +70,18 @@ const DISK_FAULTS: [Fault; 3] = [Fault::SlowDisk, Fault::HungDisk, Fault::FullDi
 #[derive(Default)]
 pub(super) struct Episodes {
     count: u32,
-    /// Their time, which does not count towards the run's span.
+    /// The time spent in episodes, which does not count towards the run's span.
     pub(super) time: Duration,
-    /// The leases and puts of their probes.
+    /// The number of leases and puts that probes have used, to make the next ones unique.
     pub(super) leases: i64,
     pub(super) puts: u64,
-    /// Describes the current one, for a failure message.
+    /// Describes the current episode, for a failure message.
     pub(super) situation: String,
 }
 
 impl Run {
-    /// Runs the episode of `fault`. Returns false if this run can have none.
+    /// Runs an episode for `fault`: heals the cluster, injects only that fault, and checks that it
+    /// stays available. Returns false if this run cannot have such an episode now.
     pub(super) fn episode(&mut self, fault: Fault) -> Result<bool, String> {
         let settings = &self.shared.settings;
         let is_of_disks =
@@ -114,7 +119,8 @@ impl Run {
         self.episodes.situation = situation;
     }
 
-    /// A minority, mostly with the leader, falls sick and recovers. The others must keep serving.
+    /// A minority, which usually includes the leader, gets `fault` and then recovers. The other
+    /// members must keep serving.
     fn sick_minority(&mut self, mut probes: Probes, leader: usize, fault: Fault) -> Verdict {
         let mut sick = vec![(if self.rng.coin() { leader } else { self.pick() }, fault)];
         let second = self.pick();
@@ -125,7 +131,8 @@ impl Run {
         self.enter(format!("while {sick:?} are sick, and m{leader} led at first"));
         for (node, fault) in &sick {
             self.sicken(*node, *fault, UNTIL_HEALED);
-            // Resets hit all members alike.
+            // Stop probing through a faulty member. Random resets hit all members alike, so then
+            // every probe stays.
             if *fault != Fault::RandomResets {
                 probes.remove(*node);
             }
@@ -138,7 +145,8 @@ impl Run {
         }
         let bounds = Bounds { write: LAG_MAX, renewal: LAG_MAX };
         self.probe_for(&probes, bounds, SICK_TIME)?;
-        // The probes need no write of the leader, but new leases and the end of old ones do.
+        // The probes can succeed without the leader's disk, but granting and expiring leases
+        // cannot. So a leader with a hung disk must have stepped down.
         let is_safe = self.nodes[leader].member.mode.get() == Mode::Safe;
         if is_safe && sick == [(leader, Fault::HungDisk)] && self.leader() == Some(leader) {
             return Err(self.unavailable("the leader has not yielded"));
@@ -160,7 +168,8 @@ impl Run {
         probes.value_bytes = FILL_VALUE_BYTES;
     }
 
-    /// Every flush of every member takes 800 ms, and the leader fails. An election must end.
+    /// Every flush of every member takes 800 ms, and then the leader fails. The others must still
+    /// complete an election and serve.
     fn all_slow(&mut self, mut probes: Probes, leader: usize) -> Verdict {
         self.enter("while all disks are slow".to_owned());
         for node in self.current() {
@@ -181,8 +190,9 @@ impl Run {
             .map(drop)
     }
 
-    /// The store fills disks of one size, and the leader may be cut off for a while. There must be
-    /// a leader through which a delete and a compaction make room for puts.
+    /// The store grows until all disks, which have the same size, are full. The leader may then be
+    /// cut off for a while. There must still be a leader, through which a delete and a compaction
+    /// make room for puts again.
     fn all_full(&mut self, mut probes: Probes, leader: usize) -> Verdict {
         self.enter("while all disks fill".to_owned());
         let used = self.current().into_iter().map(|node| self.world.used_bytes(MachineId(node)));
@@ -242,8 +252,8 @@ impl Run {
         Err(self.unavailable(&format!("{request:?} fails for {ALL_SICK_LAG_MAX:?}")))
     }
 
-    /// One large put crosses links that take longer for it than an election timeout. It must
-    /// succeed without an election, and renewals must not wait for it.
+    /// One large put crosses links on which it takes longer than an election timeout. It must
+    /// succeed without an election, and lease renewals must not wait for it.
     fn large_entry(&mut self, probes: &Probes) -> Verdict {
         let (through, bytes_per_s) = (self.pick(), self.rng.between(LARGE_ENTRY_BYTES_PER_S));
         self.enter(format!("while a large put through m{through} is sent at {bytes_per_s} B/s"));
@@ -257,13 +267,15 @@ impl Run {
         clients::submit(&self.shared, &self.nodes[through].member, put, move |outcome| {
             *result.borrow_mut() = Some(outcome);
         });
-        // Writes follow the entry to the leader, and from there to the followers.
+        // Other writes queue behind the large entry twice: on its way to the leader, and from there
+        // to the followers.
         let transfer = Duration::from_millis(LARGE_VALUE_BYTES as u64 * 1000 / bytes_per_s);
         let bounds = Bounds { write: LAG_MAX + 2 * transfer, renewal: LARGE_ENTRY_RENEWAL_LAG_MAX };
         self.probe_until(probes, bounds, bounds.write, || outcome.borrow().is_some())?;
         self.probe_for(probes, bounds, SETTLE_TIME)?;
-        // Without a WAL, a leader whose log is smaller than the entry has only a snapshot for the
-        // slower follower, and that does not tell the follower what became of its put.
+        // In memory mode, a leader whose log is smaller than the entry can only send the slower
+        // follower a snapshot. That does not tell the follower the result of its put, so the
+        // outcome may be unknown.
         let settings = &self.shared.settings;
         let is_skipped = settings.setup.mode == Mode::Memory
             && settings.raft_log_bytes_max < LARGE_VALUE_BYTES as u64

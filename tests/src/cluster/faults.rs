@@ -42,7 +42,7 @@ impl Run {
             Fault::Stop => self.stop(node, span),
             Fault::Disk => self.disturb_disk(node, span),
             Fault::Damage => {
-                // It counts when the member has stopped and a file is damaged.
+                // The fault is counted later, when the member has stopped and a file is damaged.
                 if let Some(node) = self.bad_disk.filter(|_| self.may_damage()) {
                     self.nodes[node].is_damage_due |= self.stop(node, span);
                 }
@@ -112,7 +112,8 @@ impl Run {
 
     pub(super) fn may_crash(&self, node: usize, kind: CrashKind) -> bool {
         let may_lose_majority = !self.replacement.is_active() && self.bad_disk.is_none();
-        // Damage can go unnoticed until any later start.
+        // A member with the bad disk always counts as having lost data, because damage can go
+        // unnoticed until any later start.
         let is_suspect = |other: &usize| {
             let has_amnesia = self.nodes[*other].member.has_amnesia.get();
             has_amnesia || *other == node || Some(*other) == self.bad_disk
@@ -121,7 +122,8 @@ impl Run {
         !self.is_lossy(node, kind) || may_lose_majority || suspects < self.amnesiacs_for_loss()
     }
 
-    /// Crashes a member now, or in the middle of one of its next operations or entries.
+    /// Crashes a member now, or in the middle of one of its next I/O operations, or while it has
+    /// applied only a part of an entry. Returns false if it may not crash.
     fn crash_soon(&mut self, node: usize, kind: CrashKind, down: Duration) -> Result<bool, String> {
         if !self.may_crash(node, kind) {
             return Ok(false);
@@ -154,8 +156,9 @@ impl Run {
         true
     }
 
-    /// Lets a bare quorum commit writes, then restarts one of its followers and cuts off the rest
-    /// of it. The follower must not help a member that missed those writes to win an election.
+    /// Lets the smallest possible quorum commit writes. Then one of its followers loses power and
+    /// restarts, while the rest of that quorum is cut off. That follower may have forgotten the
+    /// writes, so it must not help a member that missed them to win an election.
     fn amnesia(&mut self) -> Result<bool, String> {
         let Some(leader) = self.leader() else { return Ok(false) };
         let mut others = self.current();
@@ -187,7 +190,7 @@ impl Run {
     }
 
     fn disturb_disk(&mut self, node: usize, span: Duration) -> bool {
-        // A failed write ends the process.
+        // A failed write ends the process, so this fault is allowed only where a crash is.
         if !self.may_crash(node, CrashKind::Process) {
             return false;
         }

@@ -1,27 +1,30 @@
-//! Draws the feature gate `FollowerCommit` for each process, so that members with and without the
-//! shortcuts work together, and change sides at restarts.
+//! Draws the feature gate `FollowerCommit` for each process. It enables the *shortcuts*, which save
+//! a round trip when the leader and one follower are a quorum. So members with and without them
+//! work together, and a member can change its setting at a restart.
 
 use ringbolt_io::sim::Rng;
 
 use super::run::Run;
 
-/// Sets this generator apart from the run's own, which has the same seed.
+/// Mixed into the seed, so that this generator differs from the run's main generator.
 const SEED_SALT: u64 = 0x6761_7465;
-/// One member without the shortcuts turns them off for all, so most runs keep the default.
+/// One in this many runs varies the feature gate. Most runs leave it on, because one member with
+/// `FollowerCommit` off disables its fast paths for the whole cluster.
 const RUNS_PER_GATED_RUN: u64 = 4;
-/// In such a run, one in this many processes has the gate turned off.
+/// In a run that varies the feature gate, one in this many processes has it turned off.
 const STARTS_PER_GATED_START: u64 = 3;
 
 /// The situations that a batch of runs is expected to reach.
 pub(super) const SITUATIONS: [&str; 2] = ["gate-turned-off", "gate-turned-on"];
 
-/// The generator of the gate, if the run draws it. No other choice draws from it.
+/// The random generator for the feature gate, or `None` if this run leaves the gate on. It is
+/// separate, so that it does not change the run's other random choices.
 pub(super) fn generator(seed: u64) -> Option<Rng> {
     let mut rng = Rng::new(seed ^ SEED_SALT);
     (rng.below(RUNS_PER_GATED_RUN) == 0).then_some(rng)
 }
 
-/// Chooses the gate of the process that is about to start.
+/// Chooses whether `FollowerCommit` is on for the process that is about to start.
 pub(super) fn choose(run: &mut Run, node: usize) {
     let Some(rng) = &mut run.gate_rng else { return };
     let is_on = rng.below(STARTS_PER_GATED_START) > 0;

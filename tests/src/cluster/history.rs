@@ -1,7 +1,8 @@
 //! Merges what all members apply into one history, and checks requests and watchers against it.
 //!
 //! The first member to publish a revision adds it to the oracle's model, and every other member
-//! must publish the same events. A fence restarts the model from the fenced state. A member that is
+//! must publish the same events. After a possible loss of writes, the cluster jumps its revision
+//! ahead (a *fence*), and the model restarts from the state at that revision. A member that is
 //! still below the last fence is not checked, because the history there may have been replaced.
 
 use std::collections::BTreeMap;
@@ -22,14 +23,15 @@ use crate::sim::request::{Failure, Outcome, Request};
 use crate::sim::store::{Message, Setup};
 use crate::sim::watches::WatchChecker;
 
-/// Elections restart the TTLs, so there is no bound on a lease's life while faults occur.
+/// In effect, no limit on how late a lease may expire. Elections restart the TTLs, so there is no
+/// bound on a lease's life while faults occur.
 const LEASE_LATENESS_MAX: Duration = Duration::from_secs(1 << 30);
 
 /// A request in flight.
 #[derive(Clone, Copy)]
 pub(super) struct CallId {
     id: u64,
-    /// The last fence when the request was sent.
+    /// The revision of the last fence (a jump after lost writes) when the request was sent.
     fence: i64,
 }
 
@@ -38,15 +40,17 @@ pub(super) struct ObservedChanges {
     pub(super) oracle: Oracle,
     /// The highest compacted revision of any member.
     compacted: i64,
-    /// The revision of the last fence, or 0.
+    /// The revision of the last fence (a jump after lost writes), or 0.
     pub(super) fence: i64,
     /// The rolling hash at each index that was observed since the last fence.
     hashes: BTreeMap<u64, u64>,
-    /// So many members have lost data that acknowledged writes may be gone.
+    /// Whether enough members have lost data that acknowledged writes may be gone.
     pub(super) may_lose: bool,
-    /// A revision that is flushed on a quorum or on a safe voter, and so survives even then.
+    /// A revision that must survive even if `may_lose` is set, because it is flushed on a quorum or
+    /// on a voter in safe mode.
     flushed: i64,
-    /// A contradiction that is excused only if a fence follows.
+    /// A violation that was found while writes may have been lost. It is excused if the cluster
+    /// then jumps its revision (a fence), and reported otherwise.
     suspicion: Option<String>,
 }
 
@@ -127,7 +131,8 @@ impl ObservedChanges {
             let status = Status { revision, compacted: self.compacted, now };
             self.oracle.published(&status, new).map_err(|found| format!("oracle: {found}"))?;
         }
-        // The events before a restart or a snapshot may be compacted, so compare the keys.
+        // After a restart or a snapshot, the events that this member was not checked for may
+        // already be compacted, so compare the keys instead.
         if seen < compacted {
             let (expected, actual) = (self.oracle.model().state(revision), keys(state));
             if expected != actual {
@@ -146,14 +151,16 @@ impl ObservedChanges {
         Ok(())
     }
 
-    /// Records that no loss may take `revision`, or an earlier one.
+    /// Records that `revision` and all earlier ones are durable, so that they must survive any
+    /// loss.
     pub(super) fn note_flushed(&mut self, revision: i64) {
         if self.suspicion.is_none() {
             self.flushed = self.flushed.max(revision.min(self.oracle.model().revision()));
         }
     }
 
-    /// Records that every member has recovered, so that no further fence is justified.
+    /// Records that every member has recovered, so that no further revision jump (fence) is
+    /// justified. Fails if a violation is still waiting for a fence to excuse it.
     pub(super) fn all_recovered(&mut self) -> Verdict {
         self.may_lose = false;
         self.suspicion.take().map_or(Ok(()), |found| Err(format!("{found}, and no fence followed")))
@@ -168,7 +175,8 @@ impl ObservedChanges {
         CallId { id: self.oracle.call(principal, request, now), fence: self.fence }
     }
 
-    /// Checks an outcome. That of a request which overlaps a fence counts as unknown.
+    /// Checks the outcome of a request. If the revision jumped after lost writes (a fence) while it
+    /// was in flight, its outcome counts as unknown.
     pub(super) fn returned(&mut self, call: CallId, outcome: &Outcome, now: MonoTime) -> Verdict {
         let is_comparable = call.fence == self.fence && self.suspicion.is_none();
         let outcome = if is_comparable { outcome } else { &Err(Failure::Unknown) };
@@ -177,7 +185,8 @@ impl ObservedChanges {
         self.oracle.returned(call.id, outcome, &status).map_err(|found| format!("oracle: {found}"))
     }
 
-    /// Checks a message to a watcher. No watcher may pass a fence without being cancelled.
+    /// Checks a message to a watcher. No watcher may continue past a revision jump after lost
+    /// writes (a fence); it must be cancelled.
     pub(super) fn received(&mut self, checker: &mut WatchChecker, message: &Message) -> Verdict {
         let is_cancelled = matches!(message, Message::Compacted(_));
         if message.revision() < self.fence || self.suspicion.is_some() {
@@ -192,7 +201,8 @@ impl ObservedChanges {
     }
 }
 
-/// The rolling hash. A mixed state has none, so it gets a hash of what its events do not show.
+/// The hash by which members are compared: the state's rolling hash. A state has none while the log
+/// is in etcd's format, so hash the revisions, leases and members, which events do not show.
 fn hash_of(state: &State) -> u64 {
     if !state.is_mixed() {
         return state.rolling_hash().value();

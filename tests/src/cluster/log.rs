@@ -33,8 +33,9 @@ pub(crate) fn collect_warnings() -> Option<DefaultGuard> {
     (!is_collected).then(|| tracing::subscriber::set_default(Collector(Level::WARN)))
 }
 
-/// Prints the collected lines if the log is enabled. The world cannot be asked for the time during
-/// a turn. Returns the last warning or error among those of the engine.
+/// Prints the collected lines if the log is enabled. Lines are printed only here, because the
+/// world's time cannot be read while a shard runs. Returns the engine's last warning or error among
+/// them.
 pub(crate) fn flush(world: &World) -> Option<String> {
     let mut warning = None;
     for Line { is_engine, level, text } in LINES.take() {

@@ -24,7 +24,7 @@ use crate::sim::watches::WatchChecker;
 
 /// How often a member that serves is asked whether it has recovered.
 const RECOVERY_POLL: Duration = Duration::from_millis(50);
-/// etcd's default limit of a request, which runs with large entries use.
+/// etcd's default limit on the size of a request. Runs with the fault `LargeEntry` use it.
 const LARGE_REQUEST_BYTES_MAX: usize = 1536 * 1024;
 
 /// The checkers and switches of a run. They outlive the simulated processes.
@@ -34,21 +34,22 @@ pub(super) struct Shared {
     pub(super) clock: WorldClock,
     pub(super) history: RefCell<ObservedChanges>,
     pub(super) noise: Rc<Noise>,
-    /// Empty unless the run is mixed.
+    /// The state of a run with etcd members. It is empty in other runs.
     pub(super) mixed: Mixed,
     pub(super) rng: RefCell<Rng>,
     pub(super) coverage: RefCell<Coverage>,
     pub(super) watches: RefCell<Vec<WatchChecker>>,
     /// Indexes of the `watches` that are connected to no member.
     pub(super) idle_watches: RefCell<VecDeque<usize>>,
-    /// The leader of each term since the last possible loss of terms.
+    /// The leader of each term. It is cleared when a quorum may have lost data, because terms can
+    /// then repeat.
     pub(super) leaders: RefCell<BTreeMap<u64, MemberId>>,
     pub(super) requests: Cell<u64>,
     /// Clients send no more requests.
     pub(super) is_quiet: Cell<bool>,
     /// Clients send no requests while this is set.
     pub(super) are_clients_paused: Cell<bool>,
-    /// A process has changed its stage, or a check has failed.
+    /// Makes the supervisor run at once: a process has changed its stage, or a check has failed.
     pub(super) needs_attention: Cell<bool>,
     pub(super) failure: RefCell<Option<String>>,
 }
@@ -88,15 +89,16 @@ pub(super) struct Process {
     pub(super) store: Option<Rc<ReplicaStore>>,
 }
 
-/// One member, across all its processes. It has the machine with its index to itself.
+/// One member, across all its restarts. It runs alone on the machine with the same index.
 pub(super) struct Member {
     pub(super) index: usize,
     pub(super) bootstrap: Bootstrap,
     /// The mode in the flags of the latest process.
     pub(super) mode: Cell<Mode>,
-    /// The weakest mode whose writes may not be synced yet. It decides what a crash can lose.
+    /// The weakest fsync mode among the writes that may not be synced yet, possibly by an earlier
+    /// process. It decides what a crash can lose.
     pub(super) wal_mode: Cell<Mode>,
-    /// The gate `FollowerCommit` of the latest process.
+    /// Whether the feature gate `FollowerCommit` is on in the latest process.
     pub(super) has_shortcuts: Cell<bool>,
     pub(super) process: RefCell<Option<Process>>,
     pub(super) exit: RefCell<Option<Exit>>,
@@ -137,7 +139,7 @@ impl Member {
         self.process.borrow().clone().filter(|_| self.is_ready.get())
     }
 
-    /// Whether it has applied only a part of an entry.
+    /// Whether the member is in the middle of applying an entry.
     pub(super) fn is_applying(&self) -> bool {
         self.serving().is_some_and(|it| it.replica.state().is_applying())
     }
@@ -149,9 +151,10 @@ impl Member {
         config.peer_urls = vec![peer_url(self.index)];
         config.raft_log_bytes_max = settings.raft_log_bytes_max;
         config.cluster.bootstrap = self.bootstrap.clone();
-        // Members need not agree on this.
+        // Members need not agree on whether they store values as patches, so vary it.
         config.shares_values = self.index % 4 != 2;
-        // In memory mode, a member may stop after that.
+        // Odd members free their keys to make room for a snapshot. Not in memory mode, where a
+        // member may stop after it has done so.
         config.always_unloads = self.index % 2 == 1 && self.mode.get() != Mode::Memory;
         config.cluster.pre_vote = settings.pre_vote;
         config.cluster.has_shortcuts = self.has_shortcuts.get();

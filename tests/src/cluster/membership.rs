@@ -31,7 +31,8 @@ pub(crate) enum Step {
 #[derive(Debug, Default)]
 pub(super) struct Replacement {
     steps: VecDeque<Step>,
-    /// The member list after the first step has succeeded. The attempt in flight holds a clone.
+    /// The member list, once the step at the front of `steps` has succeeded. The attempt in flight
+    /// holds a clone of this `Rc`.
     result: Rc<RefCell<Option<Members>>>,
     /// The old member leaves first, so the cluster has a voter less for a while.
     pub(super) shrinks: bool,
@@ -76,7 +77,8 @@ impl Run {
             return;
         };
         if let Step::Remove(old) = step {
-            // A joining member compares its initial cluster with the current one.
+            // Remove nobody until every member has served: a joining member compares its initial
+            // cluster with the current one, and a removal would make them differ.
             if self.current().iter().any(|node| !self.nodes[*node].has_served) {
                 return;
             }
@@ -129,8 +131,9 @@ pub(crate) fn find(members: &Members, machine: usize) -> Option<&ringbolt_engine
     members.iter().find(|member| member.peer_urls == [peer_url(machine)])
 }
 
-/// The member's own list, if it shows that `step` has added a voter. A quorum may now need that
-/// voter, so the operator starts it without waiting for a linearizable read.
+/// If `step` adds a voter, and this replica's local member list already has it, returns that list.
+/// A quorum may now need that voter, so the operator starts it without waiting for a linearizable
+/// read.
 fn added(replica: &Replica, step: Step) -> Option<Members> {
     let Step::Add { machine, is_learner: false } = step else { return None };
     let members = replica.members();

@@ -10,9 +10,11 @@
 //!
 //! A run injects faults under load, then heals everything and demands progress and convergence.
 //! The checkers verify:
-//! - linearizability of the requests to all members, with revisions as the witness,
+//! - linearizability of the requests to all members, using the order of revisions as the
+//!   linearization order,
 //! - that all members apply the same events, and have the same rolling hash at the same index,
-//! - that history is lost only where the mode allows it, and that a fence follows every loss,
+//! - that history is lost only where the fsync mode allows it, and that every loss is followed by a
+//!   *fence* (a jump of the revision that compacts everything before it),
 //! - the watch guarantees, for watchers that move between members,
 //! - that no lease ends early, and that all leases end once nothing renews them,
 //! - in every third seed, that all members have the same users and roles at the same index, and
@@ -20,9 +22,11 @@
 //! - that no member raises the CORRUPT alarm, or stops without a cause,
 //! - that a healthy majority serves, that membership changes finish, and that removed members exit,
 //! - in `bare_quorum`, that the leader and one weak follower serve current reads promptly,
-//! - in `episodes`, that writes and renewals go on within a bound while members are sick,
+//! - in `episodes`, that writes and lease renewals go on within a time limit while members have bad
+//!   disks, links or clocks,
 //! - in `modes`, what members of different fsync modes may lose together,
-//! - in `mixed`, that nothing is sent that would harm etcd, and that the move from etcd finishes.
+//! - in `mixed`, where some members act as etcd, that nothing is sent that would harm etcd, and
+//!   that the move from etcd finishes.
 
 mod bare_quorum;
 mod clients;

@@ -1,10 +1,12 @@
 //! Runs in which `safe` and `unsafe-no-fsync` members work together, and change their mode at
 //! restarts. They check what `docs/manual/durability.md` promises of such a cluster:
 //!
-//! - A member recovers only after a power cut that hit unsynced writes. `history` then accepts a
-//!   loss or a fence only if a quorum has had such a power cut.
+//! - A member has to recover lost entries from its peers only after a power cut that hit unsynced
+//!   writes. `history` accepts lost writes, or the revision jump (fence) after them, only if a
+//!   quorum has had such a power cut.
 //! - Even then, every write survives that a `safe` voter has applied.
-//! - During a move from etcd no member loses a write, whatever its flag says. It would not start.
+//! - During a move from etcd no member loses a write, whatever its fsync flag says. A member that
+//!   had lost one would refuse to start.
 
 use ringbolt_io::sim::Rng;
 
@@ -13,7 +15,7 @@ use super::run::Run;
 use crate::sim::oracle::Verdict;
 use crate::sim::store::Mode;
 
-/// Sets this generator apart from the run's own, which has the same seed.
+/// Mixed into the seed, so that this generator differs from the run's main generator.
 const SEED_SALT: u64 = 0x6673_796e_6321;
 /// One in this many restarts changes the member's mode.
 const RESTARTS_PER_CHANGE: u64 = 3;
@@ -22,7 +24,8 @@ const RESTARTS_PER_CHANGE: u64 = 3;
 pub(super) const SITUATIONS: [&str; 4] =
     ["to-safe", "to-no-fsync", "to-safe-after-loss", "losses-beside-safe"];
 
-/// The generator of the modes, if the run has both. No other choice draws from it.
+/// The random generator for the fsync modes, if the run has both. It is separate, so that it does
+/// not change the run's other random choices.
 pub(super) fn generator(options: &Options) -> Option<Rng> {
     options.has_both_modes.then(|| Rng::new(options.seed ^ SEED_SALT))
 }
@@ -48,14 +51,16 @@ impl Run {
             }
             tracing::info!("m{node} has the mode {:?}", member.mode.get());
         }
-        // Until the start has synced the WAL, the unsynced writes of the last process are at risk.
+        // A change to safe mode counts only once the start has synced the WAL. Until then, the
+        // unsynced writes of the last process are at risk.
         let must_sync = shared.settings.is_mixed && !shared.mixed.may_have_finished();
         if member.mode.get() != Mode::Safe && !must_sync {
             member.wal_mode.set(member.mode.get());
         }
     }
 
-    /// Tells the history what the safe voters have applied, which no later loss may take.
+    /// Tells the history which revisions the voters in safe mode have applied. Those must survive
+    /// any later loss.
     pub(super) fn note_safe_writes(&self) {
         if self.mode_rng.is_none() {
             return;
@@ -64,7 +69,7 @@ impl Run {
             let is_safe = node.member.wal_mode.get() == Mode::Safe;
             let Some(process) = node.member.serving().filter(|_| is_safe) else { continue };
             let status = process.replica.status();
-            // A snapshot is applied before it is durable.
+            // Skip a member that has installed a snapshot, which is applied before it is durable.
             if !status.is_learner && status.snapshots_installed == 0 {
                 self.shared.history.borrow_mut().note_flushed(status.revision.0);
             }
@@ -82,8 +87,9 @@ impl Run {
         }
     }
 
-    /// A member that reports a loss helps to excuse a fence, so its report must have a cause. A
-    /// removed member may have been ahead of a fence.
+    /// Checks that a member reports lost entries only if it can have lost some. Such a report helps
+    /// to excuse a revision jump (fence), so a false one could hide a bug. A member that is being
+    /// removed is exempt, because its log may have been ahead of a fence.
     pub(super) fn check_recoveries(&self) -> Verdict {
         let has_no_cause = |index: &usize| {
             let node = &self.nodes[*index];

@@ -26,9 +26,9 @@ pub(crate) struct Noise {
     pub(super) duplication: Cell<u64>,
     pub(super) delay: Cell<u64>,
     pub(super) delay_us_max: Cell<u64>,
-    /// Machines, each with a URL at which its dials get no answer.
+    /// Pairs of (machine, URL): that machine's dials of that URL get no answer.
     pub(crate) firewall: RefCell<Vec<(usize, String)>>,
-    /// Machines, each with the URL of another machine that it resolves to itself.
+    /// Pairs of (machine, another machine's URL): that machine's dials of that URL reach itself.
     pub(crate) aliases: RefCell<Vec<(usize, String)>>,
 }
 
@@ -71,7 +71,7 @@ pub(super) async fn connect(io: &Io, url: &str) -> io::Result<Stream> {
     io.connect(&Address::Tcp(address)).await
 }
 
-/// Hands a connection to the keyspace that its greeting names.
+/// Hands a connection to the keyspace that is named in its first bytes (the greeting).
 async fn route(io: Io, routes: Rc<[(&str, Rc<Network>)]>, mut incoming: Incoming) {
     while Greeting::parse(&incoming.received) == Greeting::Incomplete {
         let read = incoming.transport.read(std::mem::take(&mut incoming.received));

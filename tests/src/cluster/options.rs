@@ -11,9 +11,10 @@ use crate::sim::pace::Pace;
 use crate::sim::store::{Mode, Setup};
 use crate::sim::workload::Mix;
 
-/// A sparse run lasts this many times its span.
+/// A sparse run (few requests, long timeouts) lasts this many times `Options::span`.
 const SPARSE_SPANS: u32 = 120;
-/// The election timeout of a sparse run. Heartbeats are most of the cost of simulated time.
+/// The election timeout of a sparse run. It is long because simulating heartbeats takes most of the
+/// CPU time.
 const SPARSE_ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A kind of fault or of operator action.
@@ -85,13 +86,15 @@ pub const FAULTS: [(Fault, &str); 28] = [
     (Fault::Drift, "drift"),
     // Any send may reset its connection.
     (Fault::RandomResets, "random-resets"),
-    // Episodes in which all disks are equally slow or full, or a large entry crosses narrow links.
+    // Availability tests (see `episodes`) in which all disks are equally slow or full, or a large
+    // entry crosses low-bandwidth links.
     (Fault::AllSlow, "all-slow"),
     (Fault::AllFull, "all-full"),
     (Fault::LargeEntry, "large-entry"),
     // Each direction of each link gets a latency of its own, which outlasts all other faults.
     (Fault::Zones, "zones"),
-    // An episode in which one follower is lost while the other is lagging, slow or distant.
+    // An availability test in which one follower is lost while the other is lagging, slow or
+    // distant.
     (Fault::BareQuorum, "bare-quorum"),
 ];
 
@@ -136,7 +139,7 @@ pub struct Options {
     pub seed: u64,
     /// The number of initial voters.
     pub members: usize,
-    /// Virtual time of faults in a dense run.
+    /// For how much virtual time faults are injected, in a dense run.
     pub span: Duration,
     /// The durability mode of all members.
     pub mode: Option<Mode>,
@@ -144,7 +147,8 @@ pub struct Options {
     pub faults: Option<Faults>,
     /// A sparse run lasts 120 spans, with few requests and a heartbeat interval of one second.
     pub pace: Option<Pace>,
-    /// The cluster begins with etcd's log, and some members pose as etcd. It ignores `mode`.
+    /// The cluster begins with its log in etcd's format, and some members act as etcd. Such a run
+    /// ignores `mode`.
     pub is_mixed: bool,
     /// Each process draws its own mode, safe or no-fsync, in place of `mode`.
     pub has_both_modes: bool,
@@ -156,10 +160,11 @@ pub(super) struct Settings {
     pub(super) members: usize,
     pub(super) is_mixed: bool,
     pub(super) setup: Setup,
-    /// Whether a crash waits for a part of an entry, as in half of the runs with slow slices.
+    /// Whether a crash is delayed until the member is in the middle of applying an entry. This is
+    /// set in half of the runs that apply entries slowly (`slow_slices`).
     pub(super) crashes_between_slices: bool,
     pub(super) faults: Faults,
-    /// Virtual time of faults.
+    /// For how much virtual time faults are injected.
     pub(super) span: Duration,
     /// Maximum time between two faults.
     pub(super) gap_max: Duration,
@@ -177,15 +182,15 @@ impl Settings {
     pub(super) fn draw(options: &Options, rng: &mut Rng) -> Settings {
         let mode = [Mode::Safe, Mode::Safe, Mode::NoFsync, Mode::Memory][rng.index(4)];
         let mode = match options {
-            // The checkers need the weaker of the two.
+            // The checkers must assume the weaker of the two modes.
             Options { has_both_modes: true, .. } => Mode::NoFsync,
             Options { is_mixed: true, .. } => Mode::Safe,
             _ => options.mode.unwrap_or(mode),
         };
         let pace = if rng.below(4) == 0 { Pace::Sparse } else { Pace::Dense };
         let percent = [25, 50, 100][rng.index(3)];
-        // The kinds at the end of the table use a generator of their own, so that adding one does
-        // not change the run of a seed whose faults are given.
+        // The faults after `Membership` are drawn from a separate generator, so that adding a new
+        // kind does not change the run of a seed whose faults are given.
         let mut aside = rng.clone().fork();
         let is_drawn = |fault: &Fault| {
             let is_aside = *fault as usize > Fault::Membership as usize;
@@ -194,7 +199,8 @@ impl Settings {
         let faults = Faults(FAULTS.iter().map(|(fault, _)| *fault).filter(is_drawn).collect());
         let mut faults = options.faults.clone().unwrap_or(faults);
         faults.0.retain(|fault| !options.is_mixed || !EXCLUDED_FAULTS.contains(fault));
-        // A mixed run goes on to finish the move, so it is longer and has fewer requests.
+        // A run with etcd members also has to finish the move from etcd, which makes it longer, so
+        // its clients send less often.
         let think = [50, 200, 500][rng.index(3)] * (1 + u64::from(options.is_mixed));
         let (election_timeout, span, gaps, think_ms) = match options.pace.unwrap_or(pace) {
             Pace::Dense => (Duration::from_secs(1), options.span, 2, think),
@@ -203,7 +209,8 @@ impl Settings {
             }
         };
         let ttl_s = election_timeout.as_secs();
-        // Snapshots in etcd's format would be rare with a long log.
+        // Runs with etcd members never get the longest Raft log, with which snapshots in etcd's
+        // format would be rare.
         let sizes = if options.is_mixed { 2 } else { 3 };
         Settings {
             members: options.members,

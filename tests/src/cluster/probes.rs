@@ -1,9 +1,9 @@
 //! The availability checker: clients that write and keep a lease alive through given members.
 //!
-//! A probe sends a put and a renewal at fixed intervals, without waiting for responses. Its *lag*
-//! is the time since it sent the newest request that has succeeded, so both an outage and a growing
-//! queue show. The oracle checks these requests like all others. An episode may add linearizable
-//! reads, which have the bound of the renewals.
+//! A *probe* is such a client. It sends a put and a renewal at fixed intervals, without waiting for
+//! responses. Its *lag* is the time since it sent the newest request that has succeeded, so both an
+//! outage and a growing queue show. The oracle checks these requests like all others. An episode
+//! may add linearizable reads, which may lag as much as renewals.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,22 +21,22 @@ use crate::sim::request::{Failure, Request, Response};
 pub(super) const KEY: &str = "probe";
 /// The time between two requests of a kind.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// The TTL of a probe's lease. It is shorter than the bounds, so the lease outlives an outage only
-/// if the outage does not count against it.
+/// The TTL of a probe's lease. It is shorter than the outages that are allowed, so the lease
+/// survives one only if the cluster does not count the outage against its TTL.
 const LEASE_TTL_S: i64 = 3;
 /// The size of a probe's values, unless it is to fill a disk.
 pub(super) const VALUE_BYTES: usize = 32;
 /// How long a healthy cluster may take to grant the leases and serve every probe.
 const START_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// The greatest lags that a check allows.
+/// For how long a probe may go without a successful write, and without a successful renewal.
 #[derive(Clone, Copy)]
 pub(super) struct Bounds {
     pub(super) write: Duration,
     pub(super) renewal: Duration,
 }
 
-/// The probes of one episode.
+/// The probes (clients that measure availability) of one episode.
 pub(super) struct Probes {
     all: Vec<Rc<Probe>>,
     /// The size of the values that they put; 0 for no puts.
@@ -143,12 +143,12 @@ impl Run {
         Ok(done())
     }
 
-    /// The failure message of this checker.
+    /// Formats an availability failure, with the episode's situation and the state of all members.
     pub(super) fn unavailable(&self, found: &str) -> String {
         format!("availability: {found}, {}{}", self.episodes.situation, self.describe())
     }
 
-    /// Sends the requests of one interval, and lets it pass unless `done` ends it.
+    /// Sends one round of requests from every probe, then runs for `INTERVAL` or until `done`.
     fn send_probes(&mut self, probes: &Probes, done: impl Fn() -> bool) -> Verdict {
         let sent = self.world.now();
         for probe in &probes.all {
@@ -180,8 +180,8 @@ impl Run {
         self.run_until(INTERVAL, |_| done())
     }
 
-    /// A put to [`KEY`] of a value of `bytes` that shares nothing with another, so that it takes
-    /// its full size in the store.
+    /// A put to [`KEY`] with a value of `bytes` random bytes. It resembles no other value, so the
+    /// store cannot keep it as a patch, and it takes its full size.
     pub(super) fn unique_put(&mut self, bytes: usize) -> Request {
         self.episodes.puts += 1;
         let mut value = format!("probe-{}-", self.episodes.puts).into_bytes();

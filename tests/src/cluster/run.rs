@@ -29,8 +29,8 @@ use crate::sim::workload::Generator;
 
 /// Election timeouts within which a healed cluster must serve.
 const PROGRESS_ELECTIONS_MAX: u32 = 90;
-/// The last of those, in which the checker sends puts itself. Sparse clients may have drawn only
-/// writes that they have no permission for.
+/// In the last this many of those election timeouts, the checker sends puts itself. The few
+/// requests of a sparse run may all have been writes without permission.
 const OWN_PUTS_ELECTIONS: u32 = 5;
 /// Election timeouts without requests after which every lease has ended: the request timeout, the
 /// longest TTL, its extension by an election, and slack.
@@ -61,11 +61,11 @@ pub(super) struct Node {
     pub(super) has_served: bool,
     /// The disk has failed during this process, which may therefore stop.
     pub(super) may_fail: bool,
-    /// Some crash may have taken entries that the member had acknowledged.
+    /// Some crash may have lost entries that the member had acknowledged.
     pub(super) may_have_lost: bool,
-    /// A file is damaged once the process has stopped.
+    /// A file of this member is to be damaged as soon as its process has stopped.
     pub(super) is_damage_due: bool,
-    /// The removal was requested, and whether the member was the leader then.
+    /// Whether the member's removal was requested, and whether it was the leader then.
     pub(super) is_leaving: bool,
     pub(super) led_last: bool,
     /// The operator knows that the removal has succeeded.
@@ -77,9 +77,9 @@ pub(super) struct Node {
 pub(super) struct Run {
     pub(super) world: World,
     pub(super) rng: Rng,
-    /// `None` if all processes have the same mode.
+    /// Draws the fsync mode of each process; `None` if all have the same mode.
     pub(super) mode_rng: Option<Rng>,
-    /// `None` if all processes have the shortcuts.
+    /// Draws the feature gate `FollowerCommit` of each process; `None` if it is on in all.
     pub(super) gate_rng: Option<Rng>,
     pub(super) shared: Rc<Shared>,
     /// Every member that the cluster has had, by machine.
@@ -92,7 +92,8 @@ pub(super) struct Run {
     pub(super) bad_disk: Option<usize>,
     /// Every initial member has served.
     pub(super) has_formed: bool,
-    /// When a member of a mixed run was first seen to have finished the move.
+    /// In a run with etcd members: when a member was first seen to have finished the move from
+    /// etcd.
     pub(super) finished_at: Option<Duration>,
     /// Since when all members have been able to flush, and the revision at that time.
     flushing: Option<(Duration, i64)>,
@@ -256,12 +257,14 @@ impl Run {
         self.current().iter().filter(|node| self.nodes[**node].member.has_amnesia.get()).count()
     }
 
-    /// With this many amnesiacs, the intact voters may be no quorum.
+    /// If this many members may have lost acknowledged entries, the intact voters may be no quorum,
+    /// so that writes can be lost.
     pub(super) fn amnesiacs_for_loss(&self) -> usize {
         (self.shared.settings.members - usize::from(self.replacement.shrinks)).div_ceil(2)
     }
 
-    /// Records what an end of the process of this kind may lose.
+    /// Records that the member's process ends by a crash of this kind, and marks the member if that
+    /// can lose acknowledged entries.
     pub(super) fn note_loss(&mut self, node: usize, kind: CrashKind) {
         self.flushing = None;
         self.note_safe_writes();
@@ -354,7 +357,8 @@ impl Run {
     fn handle_exit(&mut self, node: usize, exit: Exit) -> Verdict {
         tracing::info!("m{node} exits: {exit:?}");
         let Node { may_fail, is_leaving, is_damage_due, start_at, .. } = self.nodes[node];
-        // A member that took no part in the election of a fence may be ahead of it.
+        // A member that is being removed may fail after a fence (the revision jump after a loss):
+        // if it took no part in that election, its log may be ahead of the fence.
         let may_diverge =
             self.shared.history.borrow().fence > 0 && self.nodes.len() > self.current().len();
         match &exit {
@@ -417,7 +421,7 @@ impl Run {
         Ok(())
     }
 
-    /// Lets a little time pass, or fails with `complaint` if it is `end`.
+    /// Lets a little time pass, or fails with `complaint` if the deadline `end` is reached.
     fn wait_before(&mut self, end: Duration, complaint: &str) -> Verdict {
         if self.world.now() >= end {
             return Err(format!("progress: {complaint}{}", self.describe()));
@@ -452,7 +456,8 @@ impl Run {
         });
     }
 
-    /// Heals a bare majority, and demands that it serves without the others.
+    /// Ends all faults, cuts the smallest possible majority off from the other members, and demands
+    /// that it serves on its own.
     fn check_majority_serves(&mut self) -> Verdict {
         if self.amnesiacs() > 0 || self.replacement.is_active() || !self.has_formed {
             return Ok(());

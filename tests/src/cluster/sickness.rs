@@ -1,5 +1,5 @@
-//! The faults of a member that stays alive: a slow, hung or full disk, slow or narrow links, a
-//! clock that drifts, and connections that are reset at random.
+//! The faults of a *sick* member, one that stays alive: a slow, hung or full disk, slow or
+//! low-bandwidth links, a clock that drifts, and connections that are reset at random.
 
 use std::time::Duration;
 
@@ -13,15 +13,16 @@ use super::run::Run;
 pub(super) const FLUSH_US: (u64, u64) = (100_000, 800_000);
 /// The added latency of a slow link, in each direction.
 const LATENCY_MS: (u64, u64) = (10, 300);
-/// The bandwidth of a narrow link: 1 to 10 Mbit/s.
+/// The bandwidth of a link with the fault `NarrowLink`: 1 to 10 Mbit/s.
 const BYTES_PER_S: (u64, u64) = (125_000, 1_250_000);
-/// A send buffer holds what its link transmits in this fraction of a second.
+/// A send buffer holds what its link transmits in 1/N of a second.
 const SEND_BUFFERS_PER_S: u64 = 4;
 /// How much faster or slower a clock runs at most.
 const DRIFT_PPM_MAX: u32 = 100_000;
 
 impl Run {
-    /// Makes a member sick while other faults go on. Returns false if that is not allowed now.
+    /// Gives a running member a disk, link or clock fault, while other faults go on. Returns false
+    /// if that is not allowed now.
     pub(super) fn sicken_among_faults(
         &mut self,
         node: usize,
@@ -30,7 +31,8 @@ impl Run {
     ) -> bool {
         let may_fail = match fault {
             Fault::FullDisk => true,
-            // A hung write of the previous process keeps the lock that a start needs.
+            // A start may fail, because a hung write of the previous process still holds the file
+            // lock.
             Fault::HungDisk => !self.nodes[node].member.is_ready.get(),
             _ => false,
         };
@@ -42,7 +44,7 @@ impl Run {
         true
     }
 
-    /// Makes a member sick for `span`.
+    /// Gives a member the disk, link or clock fault `fault` for `span`.
     pub(super) fn sicken(&mut self, node: usize, fault: Fault, span: Duration) {
         match fault {
             Fault::SlowDisk => {
@@ -54,7 +56,8 @@ impl Run {
                 self.change_disk(node, span, |disk| disk.hang = Some(hang));
             }
             Fault::FullDisk => {
-                // Another program may also take all space that the member frees.
+                // A capacity of 0 stands for another program that takes all space that the member
+                // frees.
                 let capacity = [0, self.world.used_bytes(MachineId(node))][self.rng.index(2)];
                 self.change_disk(node, span, |disk| disk.capacity_bytes = Some(capacity));
             }

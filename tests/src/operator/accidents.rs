@@ -37,7 +37,8 @@ fn initial_member(machine: usize) -> InitialMember {
 }
 
 impl Run {
-    /// Founds a cluster of three. A shared configuration may still force a new cluster.
+    /// Founds a cluster of three. Sometimes every member starts with `--force-new-cluster`, as if
+    /// the flag had been left in a shared configuration.
     pub(super) fn found(&mut self) -> Verdict {
         let settings = &self.shared.settings;
         self.roster = if settings.grows_from_one { vec![0] } else { vec![0, 1, 2] };
@@ -64,7 +65,8 @@ impl Run {
             Accident::OldCopies => size > 1,
             Accident::Restore => self.shared.settings.modes[DEFAULT] != Mode::Memory,
             Accident::WalLost => self.shared.settings.has_wal_directory.contains(&true),
-            // The operator changes only a cluster that it believes to be whole.
+            // These accidents must be the first of an episode: the operator makes such changes only
+            // to a cluster that is believed to be healthy.
             Accident::Resize | Accident::Move => is_first,
             Accident::CopyBeside | Accident::Firewall => is_first && size > 1,
             Accident::FlagLeft => is_first && size > 2,
@@ -99,8 +101,8 @@ impl Run {
         }
     }
 
-    /// Chooses the members that an accident strikes. For a while the others may be down or cut
-    /// off, so that the victims are left to themselves. Also returns whether that is so.
+    /// Chooses the members that an accident strikes. The other members may be taken down or cut off
+    /// for a while. Also returns whether the victims are thus on their own.
     pub(super) fn choose_victims(&mut self, count: usize) -> Result<(Vec<usize>, bool), String> {
         let mut victims = self.roster.clone();
         let (mut others, away) = (Vec::new(), self.elections(4));
@@ -116,7 +118,8 @@ impl Run {
         Ok((victims, fate < 2 || others.is_empty()))
     }
 
-    /// Restarts a member on another volume. The one that it had is unmounted or destroyed.
+    /// Restarts a member on another volume. Its previous volume is destroyed if `destroys` is set,
+    /// and otherwise kept for the repair.
     fn swap(&mut self, volume: Rc<Volume>, destroys: bool) -> Verdict {
         let (machine, old) = (volume.machine, self.machines[volume.machine].volume.clone());
         self.mount(volume)?;
@@ -182,7 +185,8 @@ impl Run {
         Ok(())
     }
 
-    /// Members that get the same `kind` have the same mistake, as from one template.
+    /// Returns mistaken flags for a member. Members that get the same `kind` have the same mistake,
+    /// as if configured from one template. `is_blank` means that the volume is empty.
     fn wrong_flags(&self, machine: usize, kind: u64, is_blank: bool) -> Flags {
         let usual = self.machines[machine].usual.clone();
         match kind % 6 {
@@ -209,7 +213,8 @@ impl Run {
 
     fn start_old_copies(&mut self, count: usize) -> Verdict {
         let destroys = self.rng.coin();
-        // The copies may acknowledge writes, and the originals are then old copies too.
+        // Mounting the originals again may not undo this: the copies may acknowledge new writes,
+        // and the originals are then outdated too.
         self.episode.is_irreversible = true;
         for machine in self.choose_victims(count)?.0 {
             let Some(copy) = self.machines[machine].copy.take() else { continue };
@@ -319,13 +324,14 @@ impl Run {
         self.machines[machine].volume.damaged[keyspace].set(true);
         self.shared.expose(keyspace);
         self.write_off(keyspace);
-        // A repair needs intact peers.
+        // A member can repair itself only from intact peers, so after any other loss the damage may
+        // be irreversible.
         let is_only_loss = self.shared.settings.modes[keyspace] == Mode::Safe
             && matches!(self.episode.accidents[..], [Accident::Damage | Accident::WalLost]);
         self.episode.is_irreversible |= !is_only_loss || self.roster.len() == 1;
     }
 
-    /// Removes and adds members under faults.
+    /// Removes and adds members while faults occur.
     fn resize(&mut self) -> Verdict {
         for _ in 0..self.rng.index(self.roster.len()) {
             let machine = self.pick();
@@ -366,7 +372,8 @@ impl Run {
                 self.restart(sponsor)
             }
             _ => {
-                // The joiner gets no further while the sponsor stops.
+                // Cut the joiner off, so that it makes no progress while the sponsor is stopped and
+                // damaged.
                 self.isolate(&[joiner], self.elections(1));
                 if self.damage(sponsor)? {
                     self.shared.count("sponsor-damaged");

@@ -1,8 +1,9 @@
 //! Processes at other addresses than the recorded ones: copies beside their originals, members that
 //! move, and firewalls. Also the checkers `stray` and `quorum`.
 //!
-//! Each machine has a *twin*, which runs under the same name at another address. At most one of the
-//! two is a member. A *stray* is a copy that was first started while its original answered.
+//! Each machine has a *twin*, which runs under the same member name at another address. At most one
+//! of the two is a member. A *stray* is a copy of a member's data directory that was first started
+//! while its original answered. It must never get a peer connection (a *link*).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::sim::oracle::Verdict;
 use crate::sim::store::Mode;
 
 impl Shared {
-    /// Checks that a stray has never had a link, in any keyspace.
+    /// If the process on `machine` is a stray (a copy that was started beside its running
+    /// original), checks that it has never had a peer connection, in any keyspace.
     pub(super) fn check_stray(&self, machine: usize) -> Verdict {
         let stray = self.process(machine).filter(|it| it.volume.is_stray.get());
         let Some(process) = stray else { return Ok(()) };
@@ -43,7 +45,8 @@ impl Run {
     /// until the cluster is repaired.
     pub(super) fn start_copies_beside(&mut self, count: usize) -> Verdict {
         if std::mem::take(&mut self.has_moved) {
-            // These may list a twin as the member, so that it would be no stray to them.
+            // Discard the copies from before a change of address. Their member lists may name the
+            // twin machine as the member, so they would not treat a process there as a copy.
             self.machines.iter_mut().for_each(|machine| machine.copy = None);
         }
         if self.roster.len() > 2 && self.rng.below(3) == 0 {
@@ -74,8 +77,8 @@ impl Run {
         self.machines[machine].volume.copy_to(&mut self.world, twin(machine))
     }
 
-    /// Starts a copy with the flags of its original. The advertised URL may be the original's too.
-    /// The copy does not count for the checker `last copy`.
+    /// Starts a copy of a volume on the twin machine, with the flags of its original. It may even
+    /// advertise the original's URL. The checker `last copy` does not count its files.
     fn start_stray(&mut self, copy: Rc<Volume>) -> Verdict {
         self.restart(copy.machine)?;
         copy.is_stray.set(true);
@@ -86,9 +89,9 @@ impl Run {
         Ok(())
     }
 
-    /// Starts a copy while its original serves, and demands that it records what it is. If it
-    /// `reaches_itself` at the original's URL, only the peers can tell. They restart just then,
-    /// so that both runs race for the links.
+    /// Starts a copy while its original serves, and demands that it marks its directory as a copy.
+    /// With `reaches_itself`, its dials of the original's URL reach itself, so only the peers can
+    /// tell it apart. They restart just then, so that both processes race for their connections.
     pub(super) fn start_beside(&mut self, copy: Rc<Volume>, reaches_itself: bool) -> Verdict {
         self.verify("repair: the cluster does not serve before a copy", self.acknowledged())?;
         let (machine, original) = (copy.machine, twin(copy.machine));
@@ -109,7 +112,8 @@ impl Run {
         self.verify("quorum: the cluster does not serve beside a copy", self.acknowledged())
     }
 
-    /// A copy acts as the member while the original is down or cut off. Then the original returns.
+    /// A copy acts as the member while the original is down or cut off. When the original returns,
+    /// the copy must mark itself as a copy, and the cluster must keep serving.
     pub(super) fn displace_copy(&mut self, machine: usize, is_cut_off: bool) -> Verdict {
         self.verify("repair: the cluster does not serve before a copy", self.acknowledged())?;
         self.shared.count("copy-displaced");
@@ -129,8 +133,9 @@ impl Run {
         self.retire(twin(machine))
     }
 
-    /// Demands that each process on `moved` has a link and that the cluster takes writes, in each
-    /// keyspace. A member that has lost data needs links to all voters, which two cannot have.
+    /// Demands that, in each keyspace, each process on `moved` has a peer connection and the
+    /// cluster accepts writes. Writes are not demanded if two members have moved and may have lost
+    /// data: such a member needs connections to all voters, and those two cannot reach each other.
     fn demand_quorum(&mut self, moved: &[usize]) -> Verdict {
         let times = self.shared.times();
         let serves = |run: &Run, keyspace: usize| {
@@ -149,7 +154,8 @@ impl Run {
         })
     }
 
-    /// Makes a store of its own of a marked copy, whatever the cluster does meanwhile.
+    /// Starts a directory that is marked as a copy with `--force-new-cluster`. It must become a
+    /// single-member store, whether or not the cluster is reachable.
     fn force_copy(&mut self, machine: usize) -> Verdict {
         self.shared.count("copy-forced");
         self.choose_victims(1)?;
@@ -173,7 +179,7 @@ impl Run {
         self.verify("repair: the cluster does not serve before a move", self.acknowledged())?;
         self.has_moved = true;
         let machine = self.pick();
-        // The others need a third member.
+        // Variants 2 to 4 need a third member.
         match self.rng.below(if self.roster.len() > 2 { 5 } else { 2 }) {
             0 => self.move_running(&[machine], "moved-one")?,
             1 => self.move_running(&self.roster.clone(), "moved-all")?,
@@ -222,7 +228,7 @@ impl Run {
         machines.iter().try_for_each(|machine| self.update_url(*machine))
     }
 
-    /// Gives up a member for a copy that has run beside it, and so lacks its last entries.
+    /// Replaces a member with a copy of it that has run beside it, and so lacks its last entries.
     pub(super) fn adopt_copy(&mut self, machine: usize) -> Verdict {
         self.shared.count("copy-adopted");
         let copy = self.copy_to_twin(machine);
@@ -254,7 +260,7 @@ impl Run {
     }
 
     /// Restarts a member behind a firewall that lets connections open in one direction only, or
-    /// keeps the member from its own URL. It must get all its links.
+    /// blocks the member's own URL. It must still get connected to all its peers.
     pub(super) fn raise_firewall(&mut self) -> Verdict {
         self.verify("repair: the cluster does not serve before a firewall", self.acknowledged())?;
         let (machine, all) = (self.pick(), self.roster.iter().copied());

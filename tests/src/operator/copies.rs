@@ -1,13 +1,14 @@
-//! The checker `last copy`: every acknowledged write is in a running member or in some file, unless
-//! the operator, damage or a loss that the mode allows took the last copy.
+//! The checker `last copy`: every acknowledged write must be in a running member or in some file,
+//! unless its last copy was removed by the operator, by damage, or by a loss that the fsync mode
+//! allows.
 //!
 //! Unmounted volumes count as copies, and so do files that a member has set aside. A keyspace in
 //! memory mode promises no copy.
 //!
 //! Once other copies are gone, a write may be left only in the uncommitted tail of a log, which
-//! Raft may replace. It then has to stay only on the volumes from which a start has loaded it.
-//! The same holds for a write that a quorum lacks after a start from old copies: to the other
-//! members, it looks like one that was never committed (`docs/decisions/histories.md`).
+//! Raft may replace. Such a write must survive only if a start has loaded it into the state of some
+//! volume. The same holds for a write that a quorum lacks after a start from old copies: to the
+//! other members, it looks like one that was never committed (`docs/decisions/histories.md`).
 
 use std::collections::BTreeSet;
 
@@ -24,11 +25,11 @@ use crate::sim::store::Mode;
 /// The acknowledged writes of one keyspace.
 #[derive(Default)]
 pub(super) struct Ledger {
-    /// Those that had a copy at the last audit, or came after it.
+    /// The writes that had a copy at the last audit, or were acknowledged after it.
     pub(super) writes: BTreeSet<WriteId>,
-    /// The writes before this one may have lost copies without the engine's doing.
+    /// The writes before this one may have lost copies through no fault of the engine.
     exposed_before: WriteId,
-    /// Those that a quorum has lacked after a start from old copies.
+    /// The writes that a quorum has lacked after a start from old copies.
     outvoted: BTreeSet<WriteId>,
 }
 
@@ -49,7 +50,8 @@ impl Ledger {
 }
 
 impl Shared {
-    /// Records that copies of the writes so far are lost without the engine's doing.
+    /// Records that the writes so far may have lost copies through no fault of the engine: by the
+    /// operator, by damage or by a loss that the fsync mode allows.
     pub(super) fn expose(&self, keyspace: usize) {
         let book = &mut *self.books[keyspace].borrow_mut();
         book.ledger.exposed_before = book.lineage.next_write();

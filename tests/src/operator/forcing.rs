@@ -1,7 +1,8 @@
 //! The operator's uses of `--force-new-cluster`, and the checker `force`.
 //!
-//! The flag is *spent* on a volume once a start with it has opened the store or is refused. It
-//! stays so until a start without it, or until the operator removes the file that records it.
+//! The flag must act only once. It is *spent* on a volume once a start with it has opened the store
+//! or was refused. It stays spent until a start without it, or until the operator removes the file
+//! that records its use.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,13 +16,14 @@ use super::options::DEFAULT;
 use super::run::Run;
 use crate::sim::oracle::Verdict;
 
-/// What the starts on one volume have done with the flag.
+/// What the starts on one volume have done with `--force-new-cluster`.
 #[derive(Clone, Default)]
 pub(super) struct Forcing {
     pub(super) is_spent: bool,
-    /// For each keyspace, whether a start has had the right to force it since it last served.
+    /// For each keyspace, whether a start was entitled to force a new cluster since it last served.
     pub(super) is_due: [bool; 2],
-    /// The members that `default` has listed last. Empty while a start may have forced it.
+    /// The last known member list of the keyspace `default`. Empty while a start may have forced a
+    /// new cluster.
     listed: Vec<MemberId>,
 }
 
@@ -37,8 +39,8 @@ impl Forcing {
         self.listed = members.iter().map(|member| member.id).collect();
     }
 
-    /// Checks the `members` with which the member `own` has started. `removals` are those that the
-    /// operator has asked for.
+    /// Checks that a flag which was already used has not forced a new cluster again. The member
+    /// `own` has started with `members`, and may be alone only by the operator's `removals`.
     pub(super) fn check(
         &self,
         own: MemberId,
@@ -54,7 +56,7 @@ impl Forcing {
 }
 
 impl Run {
-    /// Forces a member while the others run, are down or are cut off.
+    /// Restarts a member with `--force-new-cluster` while the others run, are down or are cut off.
     pub(super) fn force(&mut self) -> Verdict {
         let (victims, is_alone) = self.choose_victims(1)?;
         if !is_alone {
@@ -69,8 +71,8 @@ impl Run {
         Ok(())
     }
 
-    /// Gives the flag to a member of a healthy cluster, which refuses it. The supervisor then
-    /// restarts that member while its peers may be away. Nothing may be lost.
+    /// Gives `--force-new-cluster` to a member of a healthy cluster, which refuses it. The flag is
+    /// left in place, and the member restarts while its peers may be down. Nothing may be lost.
     pub(super) fn leave_refused_flag(&mut self) -> Verdict {
         self.verify("repair: the cluster does not serve before the flag", self.acknowledged())?;
         let (machine, since) = (self.pick(), self.world.now());
@@ -92,8 +94,8 @@ impl Run {
         self.verify("force: the cluster does not serve with the flag left", self.acknowledged())
     }
 
-    /// Forces the only member that runs. If that start is killed and the next one ignores the flag,
-    /// the operator forces again, as the log advises.
+    /// Forces a new cluster from the only member that runs. If that start is killed and the next
+    /// one ignores the flag, the operator forces again, as the log advises.
     pub(super) fn force_survivor(&mut self, machine: usize) -> Verdict {
         self.start_forced(machine)?;
         if self.rng.coin() {
@@ -118,7 +120,8 @@ impl Run {
         self.set_force_flag(machine)
     }
 
-    /// Restarts a process with a flag that is not spent.
+    /// Restarts a process with `--force-new-cluster`. If a file records an earlier use of the flag,
+    /// removes it first, so that the flag acts again.
     pub(super) fn set_force_flag(&mut self, machine: usize) -> Verdict {
         self.restart(machine)?;
         let volume = self.machines[machine].volume.clone();

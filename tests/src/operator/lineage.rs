@@ -8,14 +8,17 @@
 //!   └──► g ─► h                   another history: a second founding
 //! ```
 //!
-//! A history begins with a founding, a restore, or the first write of a forced cluster.
+//! A *history* begins with a founding, a restore, or the first write after `--force-new-cluster`. A
+//! *fence* is the revision jump that a cluster makes after it may have lost writes.
 //! - LI1 A store that has served takes no write of another history.
-//! - LI2 A store leaves its branch only for a fence. After the operator has set a member back, it
-//!   may also lose a tail that it does not know to be committed: no member can detect that.
-//! - LI3 A write follows the state of the member that it was sent to, unless a fence lies between.
+//! - LI2 A store leaves its branch only if a fence explains it. After the operator has reset a
+//!   member to an older state, a store may also lose a tail that it does not know to be committed,
+//!   because no member can detect that.
+//! - LI3 A write is applied on top of the state that the member it was sent to had, or of a later
+//!   state on that branch, unless a fence lies between.
 //! - LI4 A linearizable read has every write of its history that was acknowledged before, unless a
-//!   fence lies between. Where forks are possible, a process shows which writes are of its own fork
-//!   by applying them later.
+//!   fence lies between. Where forks are possible, a missing write may belong to another fork, so
+//!   the read counts as stale only if the same process applies that write later.
 
 use std::collections::BTreeMap;
 
@@ -48,37 +51,39 @@ struct Node {
 struct KnownHistory {
     /// The founding or restore that this history descends from.
     origin: HistoryId,
-    /// It was first seen after a fence that left nothing, so it may be a known one.
+    /// The history was first seen after a revision jump (fence) that left no writes, so it may be
+    /// the continuation of a known history.
     is_provisional: bool,
     /// The history that a provisional one turned out to be.
     same_as: Option<HistoryId>,
-    /// The operator has made a member forget entries, or has forced one.
+    /// The history may branch, because the operator has made a member forget entries, or has forced
+    /// a new cluster.
     may_fork: bool,
     /// The write that was acknowledged last.
     acknowledged: Position,
 }
 
-/// Where one store, a keyspace on a volume, has been.
+/// The states that one store, a keyspace on a volume, has had.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Trail {
     pub(super) history: Option<HistoryId>,
     /// The state of the running process, or of the last one.
     pub(super) current: Position,
-    /// The newest state that it has had. A restart may go back from there.
+    /// The newest state that the store has had. After a restart, `current` may be behind it.
     furthest: Position,
     /// The newest state on each branch that a start has loaded from the files.
     pub(super) loaded: Vec<Position>,
     pub(super) has_served: bool,
-    /// It was forced, so its next write begins a history.
+    /// The store was started with `--force-new-cluster`, so its next write begins a new history.
     pub(super) is_forced: bool,
     /// When the last linearizable read of the running process began.
     read_at: u64,
 }
 
-/// What a member shows besides its writes.
+/// What the checks need from a member's state, besides its writes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Shown {
-    /// The revision of its newest fence, or less than 1.
+    /// The revision of its newest fence (a jump after lost writes); less than 1 if there is none.
     pub(super) fence: i64,
     pub(super) is_alone: bool,
 }
@@ -89,7 +94,7 @@ pub(super) struct Read {
     expected: Position,
 }
 
-/// The tree of one keyspace.
+/// The tree of all states that one keyspace has had, on any member.
 pub(super) struct Lineage {
     nodes: Vec<Node>,
     children: BTreeMap<(Position, Step), Position>,
@@ -97,7 +102,7 @@ pub(super) struct Lineage {
     /// For each write, the state of the member that it was sent to.
     sent_at: Vec<Position>,
     clock: u64,
-    /// Branches that began without a fence within one history.
+    /// The number of branches that began within one history without a revision jump (fence).
     pub(super) forks: u64,
 }
 
@@ -132,7 +137,8 @@ impl Lineage {
         self.clock
     }
 
-    /// The trail of a store that is restored from a backup of `at`, with one more write.
+    /// Adds a history that is restored from a backup of the state `at`, with one more write that
+    /// identifies it. Returns the trail of a store in that state.
     pub(super) fn restore(&mut self, at: Position) -> Trail {
         let (step, history) = ((self.send(at), self.revision(at) + 1), self.begin(None));
         let current = self.add(at, step, history);
@@ -158,7 +164,8 @@ impl Lineage {
         Ok(())
     }
 
-    /// Checks that a running store may move to the state that `steps` make of `base`.
+    /// Moves a running store to the state that results from applying `steps` to `base`, and checks
+    /// that this move is allowed (LI1 to LI4).
     pub(super) fn advance(
         &mut self,
         trail: &mut Trail,
@@ -258,7 +265,7 @@ impl Lineage {
         at
     }
 
-    /// LI1.
+    /// Checks that a store which has served does not move to a state of another history (LI1).
     fn check_history(&mut self, trail: &Trail, to: Position) -> Verdict {
         let own = self.history_of(trail).filter(|_| trail.has_served);
         let other = self.nodes[to.0].history.map(|history| self.resolve(history));
@@ -299,7 +306,9 @@ impl Lineage {
         Read { began: self.tick(), expected: self.acknowledged(trail.history) }
     }
 
-    /// LI4, for a read that has returned the store's current state. `leader` has confirmed it.
+    /// Checks that a read, which has returned the store's current state, includes the writes that
+    /// were acknowledged before it (LI4). `leader` is the store that confirmed the read, and must
+    /// not be of another history.
     pub(super) fn end_read(
         &self,
         trail: &mut Trail,
@@ -427,7 +436,8 @@ mod tests {
         (lineage, trail, copy)
     }
 
-    /// LI1 holds for a member whose state the restored one continues, and even across a fence.
+    /// A member that has served must not take a restored state (LI1), even if that state continues
+    /// its own and follows a fence. Only a new member may.
     #[test]
     fn only_a_joiner_may_take_a_restored_state() {
         let (mut lineage, trail, mut copy) = with_copy();
@@ -436,7 +446,8 @@ mod tests {
         install(&mut lineage, &mut Trail::default(), &restored, UNFENCED).expect("it joins");
     }
 
-    /// LI2 and LI3.
+    /// Without a fence, a store may neither switch to a fork (LI2) nor apply a write that was sent
+    /// to a member on that fork (LI3). With a fence, it may switch.
     #[test]
     fn a_fork_replaces_a_state_only_with_a_fence() {
         let (mut lineage, trail, mut fork) = with_copy();
@@ -449,7 +460,8 @@ mod tests {
             .expect("a fence explains it");
     }
 
-    /// LI4: at once where no fork is possible, and else when the missed write arrives.
+    /// A stale read (LI4) is reported at once where no fork is possible, and otherwise when the
+    /// store later applies the write that the read missed.
     #[test]
     fn a_stale_read_is_found() {
         let (mut lineage, trail, mut behind) = with_copy();

@@ -6,10 +6,11 @@
 //!    └────────────────────────────── the next episode ◄─────────────────────────┘
 //! ```
 //!
-//! The members, the network and the ordinary faults are those of `cluster`. Its oracle assumes one
-//! history, so this run has checkers of its own. Each write has a key of its own and is never
-//! deleted, so a state is a sequence of writes. The checkers use only these sequences, the bytes in
-//! the files and the members' warnings, and never the ids that the engine gives its histories.
+//! The members, the network and the ordinary faults are those of `cluster`. Its oracle assumes a
+//! single history of writes, while a restore or a second founding begins another, so this run has
+//! checkers of its own. Each write has a key of its own and is never deleted, so a state is a
+//! sequence of writes. The checkers use only these sequences, the bytes in the files and the
+//! members' warnings, and never the ids that the engine gives its histories.
 //!
 //! | checker | in | verifies |
 //! |---|---|---|

@@ -9,13 +9,13 @@ use crate::cluster::options::Fault;
 use crate::sim::pace::Pace;
 use crate::sim::store::Mode;
 
-/// The keyspaces of every member. A keyspace is its index here.
+/// The keyspaces of every member. The code identifies a keyspace by its index here.
 pub(super) const KEYSPACES: [&str; 2] = ["default", "events"];
-/// The index of the keyspace that the other one follows.
+/// The index of the keyspace `default`, whose member list the other keyspace follows.
 pub(super) const DEFAULT: usize = 0;
 /// The most members of a cluster.
 pub(super) const MEMBERS_MAX: usize = 4;
-/// Each member's name belongs to two machines.
+/// Each member name has two machines, so that a member can be copied or moved to another address.
 pub(super) const MACHINES: usize = 2 * MEMBERS_MAX;
 
 /// A kind of accident.
@@ -159,7 +159,7 @@ pub(super) fn name_of(machine: usize) -> String {
     format!("m{}", machine % MEMBERS_MAX)
 }
 
-/// What a batch of runs is expected to reach.
+/// The coverage counters that a batch of runs is expected to raise.
 #[must_use]
 pub fn groups() -> Vec<Group> {
     vec![

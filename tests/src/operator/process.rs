@@ -40,7 +40,8 @@ pub(super) struct Book {
 pub(super) struct Shared {
     pub(super) settings: Settings,
     pub(super) books: [RefCell<Book>; 2],
-    /// For each origin of the second keyspace, the origin of `default` that it belongs to.
+    /// For each founding or restore of the second keyspace, the founding or restore of `default`
+    /// that it belongs to.
     pub(super) pairs: RefCell<BTreeMap<HistoryId, HistoryId>>,
     /// The members that the operator has tried to remove.
     pub(super) removals: RefCell<BTreeSet<MemberId>>,
@@ -51,7 +52,7 @@ pub(super) struct Shared {
     pub(super) requests: Cell<u64>,
     /// Clients send no requests.
     pub(super) is_quiet: Cell<bool>,
-    /// A process has ended, or a check has failed.
+    /// Makes the supervisor run at once: a process has ended, or a check has failed.
     pub(super) needs_attention: Cell<bool>,
     pub(super) failure: RefCell<Option<String>>,
 }
@@ -74,7 +75,7 @@ pub(super) struct Flags {
     pub(super) force_new_cluster: bool,
     /// `--initial-advertise-peer-urls` is that of the machine from which the volume has come.
     pub(super) advertises_twin: bool,
-    /// How many of `KEYSPACES` it names.
+    /// How many of `KEYSPACES` the flags configure.
     pub(super) keyspaces: usize,
 }
 
@@ -95,20 +96,20 @@ pub(super) struct Keyspace {
     replica: RefCell<Option<Rc<Replica>>>,
     is_ready: Cell<bool>,
     is_removed: Cell<bool>,
-    /// When the last request that succeeded was sent, on the clock of the lineage.
+    /// When the last request that succeeded was sent, on the logical clock of `Lineage::tick`.
     pub(super) served_at: Cell<u64>,
     /// The same, for writes only.
     pub(super) written_at: Cell<u64>,
 }
 
-/// One start of a member.
+/// One process of a member, from its start to its end.
 pub(super) struct Process {
     shared: Rc<Shared>,
     pub(super) io: Io,
     pub(super) volume: Rc<Volume>,
     pub(super) flags: Flags,
     pub(super) keyspaces: [Keyspace; 2],
-    /// When it started, on the clock of each lineage.
+    /// When it started, on the logical clock (`Lineage::tick`) of each keyspace.
     started_at: [u64; 2],
     is_stopping: Cell<bool>,
     pub(super) exit: RefCell<Option<Exit>>,
@@ -185,7 +186,8 @@ impl Process {
         };
         config.cluster.keyspace = KEYSPACES[keyspace].to_owned();
         config.cluster.force_new_cluster = flags.force_new_cluster;
-        // The others listen on a wildcard address.
+        // Only a process that advertises its twin's URL names its own address. The others listen on
+        // a wildcard address.
         if flags.advertises_twin {
             config.cluster.listen_peer_urls = vec![peer_url(machine)];
         }
@@ -229,7 +231,8 @@ impl Process {
         Ok(())
     }
 
-    /// Stops after a removal. The other keyspaces may still need this member's vote for theirs.
+    /// Stops the process after the member was removed from `keyspace`. It waits first, because the
+    /// other keyspaces may still need this member's vote to commit their removal.
     async fn leave(self: &Rc<Self>, keyspace: usize) {
         self.keyspaces[keyspace].is_removed.set(true);
         self.volume.is_removed.set(true);
@@ -318,7 +321,7 @@ impl Process {
         book.borrow().lineage.end_read(&mut trail.borrow_mut(), &read, shown, leader.as_ref())
     }
 
-    /// Checks that the second keyspace is that of the cluster which `default` belongs to.
+    /// Checks that the second keyspace never serves beside two different clusters of `default`.
     fn check_pair(&self) -> Verdict {
         let origin = |keyspace: usize| {
             let trail = self.volume.trails[keyspace].borrow();
@@ -334,7 +337,8 @@ impl Process {
         }
     }
 
-    /// Checks a start of `default`. A refusal names the file that records it.
+    /// Checks that a start of `default` has not obeyed `--force-new-cluster` a second time. A
+    /// refusal of the flag counts as a use, and is recognized by the file name in its error.
     fn check_forcing(&self, started: &Result<Rc<Replica>, OpenError>) -> Verdict {
         let mut forcing = self.volume.forcing.borrow_mut();
         let is_decided =
@@ -380,7 +384,8 @@ impl Process {
     }
 }
 
-/// No client compacts, so the compacted revision is that of the newest fence.
+/// Reads the newest fence (revision jump) and whether the member is alone. No client compacts, so
+/// the compacted revision is that of the fence.
 pub(super) fn shown(state: &State) -> Shown {
     Shown { fence: state.mvcc.compacted().0, is_alone: state.members.len() == 1 }
 }

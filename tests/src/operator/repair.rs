@@ -2,9 +2,10 @@
 //! `stall` and `repair`.
 //!
 //! The operator first mounts the original volumes and corrects the flags. If the accident has
-//! changed nothing else, that must be enough. Otherwise it accepts the loss of a keyspace where a
-//! member asks for that, keeps a cluster that serves, and replaces the members that do not serve
-//! with it. Without one, it forces a new cluster from a member with data, or restores the backup.
+//! changed nothing else, that must be enough. Otherwise the operator accepts the loss of a keyspace
+//! where a member asks for that, picks a cluster that still serves, and replaces the members that
+//! are not part of it. If no cluster serves, the operator forces a new one from a member with data,
+//! or restores the backup.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -26,15 +27,16 @@ use crate::cluster::membership::{Step, attempt, find};
 use crate::sim::oracle::Verdict;
 use crate::sim::store::Mode;
 
-/// Election timeouts after the last fault in which a warning may be about that fault.
+/// After the last fault, a warning may be about that fault for this many election timeouts, so it
+/// does not yet count as the reason for a wait.
 const SETTLE_ELECTIONS: u32 = 12;
-/// Attempts at a membership change that meet faults, and attempts in all.
+/// How many attempts at a membership change are disturbed by faults, and how many are made in all.
 const ATTEMPTS_DISTURBED: usize = 3;
 const ATTEMPTS_MAX: usize = 40;
 
-/// A state of each keyspace.
+/// For each keyspace, a state whose writes the repaired cluster must have.
 type Kept = [Position; 2];
-/// A time on the clock of each lineage.
+/// A time on the logical clock (`Lineage::tick`) of each keyspace.
 type Times = [u64; 2];
 
 impl Shared {
@@ -82,7 +84,8 @@ impl Run {
         };
         let size = [1, 2, 3, 3, 3, 3, 3, 3][self.rng.index(8)];
         self.grow_and_verify(size, kept)?;
-        // A member with data ignores these flags, so a template may give all the same.
+        // A member with data ignores the bootstrap flags, so a template may give all members the
+        // same.
         if !self.shared.settings.grows_from_one {
             for machine in &self.roster {
                 let machine = &mut self.machines[*machine];
@@ -94,7 +97,8 @@ impl Run {
         self.audit()
     }
 
-    /// The last acknowledged states of the histories with which the episode has begun.
+    /// For each keyspace, the last acknowledged state of the history that it had before the
+    /// accident.
     pub(super) fn acknowledged(&self) -> Kept {
         std::array::from_fn(|keyspace| {
             let lineage = &self.shared.books[keyspace].borrow().lineage;
@@ -121,7 +125,8 @@ impl Run {
             let mut enabled = (0..MACHINES).filter(|it| run.machines[*it].is_enabled);
             enabled.all(|it| serves(run, it) || has_exited(run, it) || has_warned(it))
         })?;
-        // Every member without a leader warns, so a warning does not show that the wait is right.
+        // Every member without a leader warns, so a warning does not prove that its wait is
+        // justified.
         self.demand("stall: a quorum of intact voters elects no leader", |run| {
             !run.roster
                 .iter()
@@ -160,10 +165,11 @@ impl Run {
         Ok(())
     }
 
-    /// Ends with one cluster, and returns the states that it must continue.
+    /// Repairs irreversible damage by keeping one cluster and dropping all others. Returns the
+    /// states whose writes that cluster must keep.
     fn keep_one_history(&mut self) -> Result<Kept, String> {
         self.retire_outsiders()?;
-        // The volumes stay as they are.
+        // Correct only the flags, and leave the mounted volumes as they are.
         self.episode.originals.clear();
         self.undo()?;
         let since = self.world.now();
@@ -196,8 +202,8 @@ impl Run {
         self.verify("repair: the kept members do not serve", kept).map(|()| kept)
     }
 
-    /// Gives up the second keyspace on each member that waits for its files, or has exited for
-    /// them after `since`. Returns whether there is such a member.
+    /// Accepts the loss of the second keyspace on each member that waits for its missing files, or
+    /// has exited because of them after `since`. Returns whether there is such a member.
     fn accept_losses(&mut self, since: Duration) -> bool {
         let mut asking = self.roster.clone();
         asking.retain(|machine| {
@@ -240,7 +246,8 @@ impl Run {
         Some((good, listed))
     }
 
-    /// The manual's steps after the loss of the quorum.
+    /// Follows the manual's steps after the loss of the quorum: forces a new cluster from one
+    /// member, or restores the backup.
     fn force_or_rebuild(&mut self) -> Result<Kept, String> {
         let mut fit = self.roster.clone();
         fit.retain(|machine| {
@@ -286,8 +293,8 @@ impl Run {
         self.verify("repair: the cluster does not serve with its added members", kept)
     }
 
-    /// Demands that the roster is the member list of both keyspaces, that each member takes writes
-    /// in both, and that it has the writes of `kept`.
+    /// Demands that both keyspaces list exactly the members in `roster`, that each member accepts
+    /// writes in both, and that it has the writes of `kept`.
     pub(super) fn verify(&mut self, complaint: &str, kept: Kept) -> Verdict {
         self.heal();
         self.roster.sort_unstable();
@@ -328,7 +335,7 @@ impl Run {
         Err(format!("repair: {name} of m{machine} is at {at}, without {missing}"))
     }
 
-    /// Adds a member on a free machine, and starts it. `None` as for `change`.
+    /// Adds a member on a free machine, and starts it. Returns `None` if `change` gave up.
     pub(super) fn add_member(
         &mut self,
         is_learner: bool,
@@ -345,7 +352,8 @@ impl Run {
         Ok(Some(machine))
     }
 
-    /// Promotes a member if it is a learner, and waits until it is ready. False as for `change`.
+    /// Promotes a member if it is a learner, and waits until it is ready. Returns false if `change`
+    /// gave up.
     pub(super) fn finish_join(&mut self, machine: usize, has_faults: bool) -> Result<bool, String> {
         if self.change(Step::Promote(machine), has_faults)?.is_none() {
             return Ok(false);
@@ -360,8 +368,8 @@ impl Run {
         Ok(true)
     }
 
-    /// Removes a member, and kills it at once or leaves it to its supervisor. False as for
-    /// `change`.
+    /// Removes a member, and kills it at once or leaves it running. Returns false if `change` gave
+    /// up.
     pub(super) fn remove_member(
         &mut self,
         machine: usize,
@@ -379,9 +387,10 @@ impl Run {
         self.retire(machine).map(|()| true)
     }
 
-    /// Repeats a membership change until it succeeds, and returns the member list after it. `None`
-    /// if it stays undone after a crash that may have lost data: the amnesia rule can then wait for
-    /// a voter that has not started or is gone.
+    /// Repeats a membership change until it succeeds, and returns the member list after it. Gives
+    /// up and returns `None` if it keeps failing after a crash that may have lost data. A member
+    /// that has lost data may then rightly wait for a voter that has not started or is gone (the
+    /// amnesia rule).
     pub(super) fn change(
         &mut self,
         step: Step,
@@ -446,9 +455,9 @@ impl Run {
     }
 }
 
-/// Makes one attempt at a change. The member list of `default` does not show that the other
-/// keyspace has followed, so a promotion or a removal is done only when the call itself says so.
-/// `target` keeps the member's id between attempts.
+/// Makes one attempt at a membership change. The member list of `default` does not show whether the
+/// other keyspace has made the change too, so a promotion or a removal counts as done only when the
+/// call itself says so. `target` keeps the member's id between attempts.
 async fn call(
     shared: &Shared,
     replica: &Replica,

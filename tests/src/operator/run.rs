@@ -32,7 +32,8 @@ pub fn simulate(options: &Options) -> (Report, Coverage) {
     let (mut coverage, _warnings) = (Coverage::default(), log::collect_warnings());
     let report = guarded(|| {
         let mut run = Run::new(options);
-        // A lost write is the best explanation of any failure.
+        // If the run fails, report a lost write instead if there is one: it is the likely root
+        // cause.
         let failure = run.run_to_end().err().map(|found| run.audit().err().unwrap_or(found));
         log::flush(&run.world);
         let forks = run.shared.books.iter().map(|book| book.borrow().lineage.forks).sum();
@@ -54,13 +55,13 @@ pub(super) struct Machine {
     pub(super) start_at: Duration,
     /// An earlier copy of a volume of this machine, which has never been mounted.
     pub(super) copy: Option<Rc<Volume>>,
-    /// When a process last ended by itself with a reason, and that reason.
+    /// When a process last exited by itself, and why.
     pub(super) exited: Option<(Duration, Exit)>,
     /// When a process last logged a warning or an error, and its text.
     pub(super) warned: RefCell<(Duration, String)>,
 }
 
-/// What has happened since the cluster was last known to be whole.
+/// What has happened since the cluster was last known to be healthy.
 #[derive(Default)]
 pub(super) struct Episode {
     pub(super) accidents: Vec<Accident>,
@@ -70,7 +71,7 @@ pub(super) struct Episode {
     pub(super) originals: BTreeMap<usize, Rc<Volume>>,
     /// Mounting the originals with the usual flags may not be enough to repair the cluster.
     pub(super) is_irreversible: bool,
-    /// A member has crashed in a way that its mode does not protect the keyspace against.
+    /// For each keyspace, whether a member has crashed in a way that can lose writes in its mode.
     pub(super) may_have_lost: [bool; 2],
 }
 
@@ -87,7 +88,7 @@ pub(super) struct Run {
     pub(super) backup: Position,
     pub(super) episode: Episode,
     pub(super) disturbances: Disturbances,
-    /// A member has changed its address, and a machine may have a copy from before that.
+    /// A member has changed its address, and some machine's `copy` may be older than that change.
     pub(super) has_moved: bool,
     crashes: u64,
 }
@@ -167,7 +168,7 @@ impl Run {
         for machine in self.roster.clone() {
             self.inject_faults(u64::from(is_staggered))?;
             let Machine { volume, copy, .. } = &mut self.machines[machine];
-            // Some copies are from before the last repair.
+            // Sometimes keep the older copy, so that some copies are from before the last repair.
             if copy.is_none() || self.rng.below(4) > 0 {
                 *copy = Some(volume.copy_to(&mut self.world, machine));
             }

@@ -1,4 +1,4 @@
-//! Scripted episodes: the states in which random runs have found a fault.
+//! Scripted accidents: regression tests for the situations in which random runs have found bugs.
 
 use std::time::Duration;
 
@@ -33,7 +33,8 @@ fn demand_warning(run: &mut Run, machine: usize, parts: &[&str]) -> Verdict {
 }
 
 /// One member is an old copy and one is damaged, so the third cannot know that it has every
-/// committed entry. All three run, and wait for good. The intact one gave no reason and no way out.
+/// committed entry. All three run, and no leader is ever elected. The intact member must log why,
+/// and suggest `--force-new-cluster`, which must then work.
 #[test]
 fn the_last_intact_member_says_why_it_has_no_leader() {
     play(|run| {
@@ -60,7 +61,8 @@ fn the_last_intact_member_says_why_it_has_no_leader() {
     });
 }
 
-/// The second keyspace has no quorum, so it cannot add a new member. That one waited silently.
+/// The second keyspace has no quorum, so it cannot add a new member. That member must warn that the
+/// keyspace has not started, and join once the quorum is back.
 #[test]
 fn a_keyspace_that_cannot_join_says_so() {
     play(|run| {
@@ -75,8 +77,9 @@ fn a_keyspace_that_cannot_join_says_so() {
     });
 }
 
-/// The copy lists its old URL, so the peers refuse its dials. They found that it lacks entries only
-/// in their own dials, and did not tell it, so it never recovered.
+/// A copy that lacks entries becomes the member by `member update`. It still lists its old URL, so
+/// the peers refuse its dials. They must tell it over their own dials that it lacks entries, or it
+/// would never recover.
 #[test]
 fn a_copy_recovers_after_member_update() {
     play(|run| {
@@ -85,7 +88,8 @@ fn a_copy_recovers_after_member_update() {
     });
 }
 
-/// The clone has won a link when it was the first to greet a peer that had just started.
+/// A copy whose dials of the original's URL reach itself must get no peer connection, even if it is
+/// the first to contact a peer that has just started.
 #[test]
 fn a_clone_that_reaches_itself_gets_no_link() {
     play(|run| {
@@ -99,7 +103,8 @@ fn an_original_that_was_cut_off_displaces_its_copy() {
     play(|run| (0..3).try_for_each(|machine| run.displace_copy(machine, true)));
 }
 
-/// In memory mode, a restart needs a snapshot. The leader sent it only to the recorded URL.
+/// In memory mode, a restarted member needs a snapshot. It must get one even at a new address,
+/// which differs from the URL in the member list.
 #[test]
 fn a_member_at_a_new_address_gets_a_snapshot() -> Verdict {
     let _warnings = log::collect_warnings();
@@ -125,8 +130,9 @@ fn a_quorum_serves_with_two_new_addresses() {
     });
 }
 
-/// `member update` returns before the second keyspace has followed. After a move of all members,
-/// that keyspace dialed the old URLs for good.
+/// `member update` returns before the second keyspace has made the change too. If all members then
+/// move, that keyspace must find its peers at the URLs of `default`, instead of dialing the old
+/// URLs for ever.
 #[test]
 fn a_keyspace_finds_its_peers_at_the_urls_of_default() {
     play(|run| {
@@ -142,7 +148,8 @@ fn a_keyspace_finds_its_peers_at_the_urls_of_default() {
     });
 }
 
-/// With a separate WAL, nothing synced the entry of a sole founder's keyspace directory.
+/// A single member with a separate WAL directory must sync the directory entry of its keyspace
+/// directory too, so that it starts again after a power cut.
 #[test]
 fn a_keyspace_directory_apart_from_its_wal_survives_a_power_cut() -> Verdict {
     let _warnings = log::collect_warnings();

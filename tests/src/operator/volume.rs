@@ -15,7 +15,8 @@ use super::forcing::Forcing;
 use super::lineage::{Trail, WriteId};
 use super::options::{DEFAULT, KEYSPACES, Settings};
 
-/// A value starts with these bytes, the write's id, and the id's complement.
+/// A value starts with these bytes, the write's id, and the id's complement, so that `find` can
+/// recognize it in any file.
 const MARK: [u8; 4] = *b"\xa7put";
 const MARKED_BYTES: usize = MARK.len() + 8;
 /// Values differ in size by up to this much.
@@ -31,7 +32,7 @@ pub(super) struct Volume {
     pub(super) damaged: [Cell<bool>; 2],
     /// A process on it has learned that its member is removed.
     pub(super) is_removed: Cell<bool>,
-    /// It is a copy that must get no link.
+    /// The volume is a copy of a running member, so its process must get no peer connection.
     pub(super) is_stray: Cell<bool>,
     pub(super) forcing: RefCell<Forcing>,
 }
@@ -104,7 +105,7 @@ impl Volume {
         Rc::new(copy)
     }
 
-    /// Holds both directories of a keyspace.
+    /// The parent of a keyspace's data directory and its separate WAL directory.
     fn root(&self, keyspace: usize) -> PathBuf {
         self.path.join(KEYSPACES[keyspace])
     }

@@ -1,6 +1,8 @@
-//! Mixed clusters: the log is etcd's, and members move between etcd and Ringbolt at restarts.
+//! Mixed clusters, which are in the middle of the move from etcd: the log is in etcd's format, and
+//! members switch between etcd and Ringbolt at restarts.
 //!
-//! A member that *poses* as etcd is the real engine behind a port that speaks only etcd's protocol.
+//! No real etcd runs here. A member that *poses* as etcd (a *poser*) is our own engine behind a
+//! port that speaks only etcd's protocol.
 //!
 //! | file | job |
 //! |---|---|
@@ -9,8 +11,9 @@
 //! | `referee` | fails the run on anything that would harm a real etcd |
 //! | `moves` | the operator, who switches members and finishes the move |
 //!
-//! Such a run has no damaged files and no episodes: a mixed member refuses to repair itself,
-//! and the bounds of episodes need Ringbolt's own links.
+//! Such a run has no damaged files, because a member does not repair itself during the move. It has
+//! no episodes (availability tests) either, because their time limits need Ringbolt's own peer
+//! protocol.
 
 mod moves;
 mod port;
@@ -61,13 +64,16 @@ pub(super) const SITUATIONS: [&str; 15] = [
 pub(super) struct Mixed {
     /// The members whose next process is to pose as etcd.
     wanted: RefCell<BTreeSet<usize>>,
-    /// The members whose latest process does.
+    /// The members whose latest process poses as etcd.
     posers: RefCell<BTreeSet<usize>>,
-    /// The calls of `finish_mixed` that may have logged an entry.
+    /// The number of requests to finish the move (`finish_mixed`) that may have added an entry to
+    /// the log.
     finishes: Cell<u32>,
-    /// Proposals that a poser has got at some time, and passes on once it follows a leader.
+    /// Proposals that reached a member posing as etcd, with that member and the time. As etcd does,
+    /// it passes them on once it follows a leader.
     held: RefCell<Vec<(usize, MonoTime, Fields)>>,
-    /// The highest revision at which a member has had the hash of a poser.
+    /// The highest revision at which a member has found its key hash equal to that of a member
+    /// posing as etcd.
     equal: Cell<Revision>,
     referee: RefCell<Referee>,
 }
@@ -90,7 +96,7 @@ impl Mixed {
     }
 }
 
-/// Decides which program a new process is, and binds its peer port.
+/// Decides whether a new process runs as Ringbolt or poses as etcd, and binds its peer port.
 pub(super) async fn start(shared: &Rc<Shared>, member: &Rc<Member>, io: &Io) -> Rc<Network> {
     let (mixed, machine) = (&shared.mixed, member.index);
     let (was_etcd, mut is_etcd) =
@@ -110,12 +116,13 @@ pub(super) async fn start(shared: &Rc<Shared>, member: &Rc<Member>, io: &Io) -> 
     port::start(shared, member, io)
 }
 
-/// The check of `convert --to-etcd`: the store is mixed, and its log has only etcd's entries.
+/// Whether the member may go back to etcd, as `convert --to-etcd` checks it: the move is not
+/// finished, and the log has only entries in etcd's format.
 async fn may_return(io: &Io, paths: &StorePaths) -> bool {
     if !matches!(io.disk().size(&paths.directory.join(MEMBER_FILE)).await, Ok(Some(_))) {
         return false;
     }
-    // The start that follows reports a store that cannot be read.
+    // If the store cannot be read, the start that follows reports that.
     let Ok(store) = OfflineStore::read_unapplied(io, paths).await else { return false };
     let is_etcds = store.entries.iter().all(|entry| etcd::unwrap(&entry.data).is_some());
     store.state.is_mixed() && is_etcds
@@ -125,7 +132,8 @@ fn paths(shared: &Shared) -> StorePaths {
     StorePaths { directory: shared.settings.setup.directory.clone(), wal: None }
 }
 
-/// What the conversion makes of the directory of one of `count` etcd members without keys.
+/// The store that converting etcd's data directory would give, for one of `count` members of an
+/// empty etcd cluster.
 fn converted_store(machine: usize, count: usize) -> NewStore {
     let id = |machine: usize| MemberId(0xe7cd_0001 + machine as u64);
     let member = |machine| state::Member {

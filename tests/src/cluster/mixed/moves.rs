@@ -18,18 +18,21 @@ use crate::cluster::options::up_to;
 use crate::cluster::run::Run;
 use crate::sim::oracle::Verdict;
 
-/// Election timeouts for which etcd members run on in a cluster that has finished without them.
+/// If the move from etcd has finished while some members run etcd, they keep running for this many
+/// election timeouts before they are switched to Ringbolt.
 const STRANDED_ELECTIONS: u32 = 3;
 /// Election timeouts for which the operator waits for a step that faults may prevent.
 const PATIENCE_ELECTIONS: u32 = 6;
-/// The time in which a request to finish is usually committed, or a little more.
+/// The longest pauses after a request to finish the move: the time in which it is usually
+/// committed, and a little more.
 const FINISH_TIMES: [Duration; 2] = [Duration::from_millis(2), Duration::from_millis(20)];
-/// The puts that fill more than a segment, and the size of their values.
+/// How many puts fill more than a WAL segment, and the size of their values.
 const FILL_PUTS: u32 = 8;
 const FILL_VALUE_BYTES: usize = 50_000;
 
 impl Run {
-    /// Writes each founder's store. Nearly every run begins with some members that run etcd.
+    /// Writes the store of each initial member, as converted from etcd. Nearly every run begins
+    /// with some members that run etcd.
     pub(in crate::cluster) fn convert_founders(&mut self) {
         self.shared.history.borrow_mut().oracle.is_mixed = true;
         let count = self.nodes.len();
@@ -53,7 +56,7 @@ impl Run {
         }
     }
 
-    /// Chooses the program of the member that is about to be added.
+    /// Chooses whether the member that is about to be added runs etcd or Ringbolt.
     pub(in crate::cluster) fn choose_program(&mut self, machine: usize) {
         if self.finished_at.is_none() && self.rng.coin() {
             self.shared.mixed.wanted.borrow_mut().insert(machine);
@@ -62,7 +65,8 @@ impl Run {
         }
     }
 
-    /// Makes one random move. Only a late one tries in earnest to finish.
+    /// Takes one random operator action. Only late in the run (`is_late`) may that be a serious
+    /// attempt to finish the move, with all members switched to Ringbolt first.
     pub(in crate::cluster) fn make_move(&mut self, is_late: bool) -> Verdict {
         let node = self.pick();
         match self.rng.below(10) {
@@ -75,7 +79,7 @@ impl Run {
         Ok(())
     }
 
-    /// Stops or kills a member, and starts it as the other program.
+    /// Stops or kills a member, and restarts it as etcd or as Ringbolt.
     fn switch(&mut self, node: usize, to_etcd: bool) {
         tracing::info!("m{node} is switched, to etcd: {to_etcd}");
         let shared = self.shared.clone();
@@ -94,7 +98,8 @@ impl Run {
 
     fn switch_all_to_ringbolt(&mut self) {
         let mixed = &self.shared.mixed;
-        // A process that is being started may have read its wish already.
+        // Include the members that are only meant to run etcd: a process that is being started may
+        // have read `wanted` already.
         let nodes = mixed.wanted.take().into_iter().chain(mixed.posers.borrow().clone());
         for node in nodes.collect::<BTreeSet<_>>() {
             self.switch(node, false);
@@ -114,7 +119,8 @@ impl Run {
         Ok(())
     }
 
-    /// Forces an election, and restarts the first member that votes before its vote has left.
+    /// Forces an election, and crashes the first member that votes before its vote reaches the
+    /// network. It restarts at once, and must not vote differently in that term.
     fn kill_next_voter(&mut self) -> Verdict {
         let Some(leader) = self.leader() else { return Ok(()) };
         let shared = self.shared.clone();
@@ -135,8 +141,8 @@ impl Run {
         if self.rng.coin() { CrashKind::Power } else { CrashKind::Process }
     }
 
-    /// Asks a member to finish the move, unless it poses as etcd. With `is_compared`, the request
-    /// begins where its comparison has ended.
+    /// Asks a member to finish the move from etcd, unless it poses as etcd. With `is_compared`, the
+    /// comparison of the members' keys is skipped, and the finishing entry is proposed directly.
     fn request_finish(&mut self, node: usize, is_compared: bool) {
         let Some(Process { io, replica, .. }) = self.nodes[node].member.serving() else { return };
         let shared = self.shared.clone();
@@ -162,7 +168,8 @@ impl Run {
         });
     }
 
-    /// Moves all members to Ringbolt and asks to finish. At that moment, members crash or go back.
+    /// Switches all members to Ringbolt and asks to finish the move. While that request is in
+    /// flight, random members crash or go back to etcd.
     fn race_finish(&mut self) -> Verdict {
         self.switch_all_to_ringbolt();
         let end = self.world.now() + self.elections(PATIENCE_ELECTIONS);
@@ -177,7 +184,8 @@ impl Run {
             return Ok(());
         };
         let mut through = self.pick();
-        // The entry then stays in the log of the leader and at most one other member.
+        // Sometimes isolate the leader, so that the finishing entry reaches at most one other
+        // member.
         if self.rng.coin() {
             let span = up_to(&mut self.rng, self.shared.settings.elections(2));
             let side = [leader, if self.shared.settings.members > 3 { through } else { leader }];
@@ -202,7 +210,8 @@ impl Run {
         self.run_for(self.elections(2))
     }
 
-    /// Checks what the referee has noted, and brings back the members that a finish has left out.
+    /// Checks what the referee of etcd's protocol has recorded. Once the move has finished, also
+    /// switches the members that still run etcd to Ringbolt.
     pub(in crate::cluster) fn supervise_mixed(&mut self) -> Verdict {
         let (shared, now) = (self.shared.clone(), self.world.now());
         for node in std::mem::take(&mut shared.mixed.referee.borrow_mut().told_removed) {

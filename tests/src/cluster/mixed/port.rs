@@ -1,11 +1,13 @@
 //! The peer port and the connections of a member in a mixed run.
 //!
-//! A member that poses as etcd gets and gives status 400 for every greeting, and the field that
-//! marks a request as Ringbolt's is hidden in both directions. Its transport also does what etcd
-//! does and the engine does not: it proposes without an envelope, and passes the proposals of
-//! others on to a later leader.
+//! A member that poses as etcd cannot use Ringbolt's own protocol: every greeting that opens such a
+//! connection, to or from it, gets status 400. The HTTP header that marks a request as Ringbolt's
+//! is removed in both directions. Its transport also does two things that etcd does and the engine
+//! does not: it sends proposals without Ringbolt's envelope (which names the waiting request), and
+//! passes the proposals of others on to a later leader.
 //!
-//! The engine writes a head, a whole request or a whole chunk at a time, so only writes are parsed.
+//! Each write of the engine is a whole HTTP head, request or chunk, so it is enough to parse
+//! writes.
 
 use std::cell::Cell;
 use std::io;
@@ -27,9 +29,11 @@ use crate::cluster::network::{self, NoisyStream};
 
 const BAD_REQUEST: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request";
 const RINGBOLT_FIELD: &str = "X-Ringbolt: 1\r\n";
-/// One in this many proposals of a poser has no envelope, so that its client gets no response.
+/// One in this many proposals of a member that poses as etcd loses its envelope, the field that
+/// names the waiting request. Its client then gets no response.
 const FOREIGN_ONE_IN: u64 = 25;
-/// Election timeouts after which a poser no longer passes on a proposal.
+/// Election timeouts after which a member that poses as etcd drops a proposal that it has not
+/// passed on.
 const HELD_ELECTIONS_MAX: u32 = 4;
 
 /// The peer port of one process.
@@ -47,13 +51,14 @@ enum Stage {
     First,
     /// Frames of Ringbolt's protocol.
     Native,
-    /// A poser has written its greeting, and reads the refusal.
+    /// A member that poses as etcd has written Ringbolt's greeting. Nothing is sent, and it reads
+    /// status 400.
     Refused,
-    /// A request or a response.
+    /// An HTTP request or response.
     Head,
     /// A chunk of a stream.
     Stream,
-    /// The chunk with a snapshot's message.
+    /// The first chunk of a snapshot, which holds its Raft message.
     Snapshot,
     /// A chunk of a snapshot's file.
     File,
@@ -109,13 +114,13 @@ impl Port {
             let transport = self.wrap(stream, peer, Stage::Native);
             network.accept(Incoming { transport, received, from });
         } else if stream.write(vec![Bytes::from_static(BAD_REQUEST)]).await.is_ok() {
-            // Unread bytes would make the close a reset.
+            // Read until the peer closes: closing with unread bytes would reset the connection.
             let drain = async { while matches!(stream.read(Vec::new()).await.0, Ok(1..)) {} };
             self.io.timeout(PEER_CONNECT_TIMEOUT, drain).await;
         }
     }
 
-    /// The routes that the server or etcd answers.
+    /// Answers a GET on the peer port, as the real server or etcd would.
     async fn get(self, path: String) -> Response {
         let Some(process) = self.member.serving() else {
             return Response { status: 503, ..Response::default() };
@@ -124,7 +129,8 @@ impl Port {
         let body = match path.as_str() {
             "/version" => Some(json!({"etcdserver": ETCD_VERSION, "etcdcluster": "3.7.0"})),
             "/members" => Some(list_members(replica)),
-            // The request's revision is not passed here, so only some responses are comparable.
+            // The requested revision is not available here, so this hashes the current one. Only
+            // some responses can therefore be compared.
             "/members/hashkv" if self.is_etcd => replica.hash_kv(0).await.ok().map(|it| {
                 json!({"hash": it.hash, "hash_revision": it.hash_revision,
                        "compact_revision": it.compact_revision})
@@ -209,7 +215,8 @@ impl Connection {
         self.port.shared.mixed.referee.borrow_mut().check(&message).map(|()| message)
     }
 
-    /// Checks a head with its body, and hides the field by which Ringbolt knows itself.
+    /// Checks an HTTP head with its body. If either end poses as etcd, removes the header by which
+    /// Ringbolt members recognize each other.
     fn pass_head(&self, mut buffers: Vec<Bytes>) -> Result<Vec<Bytes>, String> {
         let mixed = &self.port.shared.mixed;
         let head = String::from_utf8_lossy(&buffers[0]).into_owned();
@@ -250,7 +257,8 @@ impl Connection {
         Ok(vec![format!("{:x}\r\n", data.len()).into(), data.into(), "\r\n".into()])
     }
 
-    /// Adds what is sent for `message` to `passed`. etcd drops messages, but never repeats one.
+    /// Adds the messages to send in place of `message` to `passed`. Faults may drop a message, as
+    /// etcd may, but never repeat one, which etcd does not.
     fn pass_message(&self, mut message: Fields, passed: &mut Vec<Fields>) {
         let Port { io, shared, member, is_etcd } = &self.port;
         let (mixed, kind, now) = (&shared.mixed, message.number(1), shared.clock.now());
@@ -271,7 +279,8 @@ impl Connection {
             message.remove_envelope();
         }
         passed.push(message);
-        // The peer leads.
+        // An append response goes to the leader, so pass on the proposals that this member has held
+        // back, as etcd does.
         if *is_etcd && kind == APPEND_RESPONSE {
             let (mut held, age_max) =
                 (mixed.held.borrow_mut(), shared.settings.elections(HELD_ELECTIONS_MAX));

@@ -19,11 +19,13 @@ pub(super) const APPEND_RESPONSE: u64 = 4;
 pub(super) const VOTE: u64 = 5;
 pub(super) const VOTE_RESPONSE: u64 = 6;
 const HEARTBEAT_RESPONSE: u64 = 9;
-/// The types that etcd expects from a peer.
+/// The Raft message types that etcd expects from a peer.
 const TYPES: [u64; 13] = [2, 3, 4, 5, 6, 7, 8, 9, 14, 15, 16, 17, 18];
-/// The later fields of a message mean something else to raft-rs.
+/// The highest field number that may be sent to etcd. Higher ones mean different things to etcd and
+/// to raft-rs.
 const LAST_FIELD: u32 = 12;
-/// The fields beside a request: etcd's header, and Ringbolt's envelope.
+/// The fields that an entry may have besides its request: etcd's header, and Ringbolt's envelope
+/// (which names the member and the request that it came from).
 const HEADER: u32 = 100;
 const ENVELOPE: u32 = 2000;
 
@@ -88,7 +90,8 @@ impl Fields {
         self.all(wanted).last().unwrap_or_default()
     }
 
-    /// Removes the envelope from a checked proposal, which then is one that etcd could have made.
+    /// Removes Ringbolt's envelope field from a checked proposal, so that it looks like one from
+    /// etcd.
     pub(super) fn remove_envelope(&mut self) {
         self.change(7, |entry| {
             entry.change(4, |request| request.0.retain(|(field, _)| *field != ENVELOPE));
@@ -109,15 +112,15 @@ impl Fields {
 #[derive(Default)]
 pub(super) struct Referee {
     pub(super) has_seen_raft: bool,
-    /// The candidate of each voter and term.
+    /// The candidate that got the vote, by voter and term.
     votes: BTreeMap<(u64, u64), u64>,
     /// The request ids that each member has proposed.
     proposed: BTreeSet<(u64, u64)>,
     /// The machines that were answered with 403 or 410 since the operator last looked.
     pub(super) told_removed: BTreeSet<usize>,
-    /// The next vote is lost with its sender's process.
+    /// If set, the next vote that a member sends is dropped, and that member is then crashed.
     pub(super) awaits_voter: bool,
-    /// The machine of that sender.
+    /// The machine that sent the dropped vote.
     pub(super) voter: Option<usize>,
 }
 
@@ -145,7 +148,8 @@ impl Referee {
     }
 
     fn check_proposal(&mut self, from: u64, id: u64) -> Verdict {
-        // A member may get another's proposal back, and pass it on again.
+        // Only a member's own requests must not repeat. It may get another member's proposal back,
+        // and pass it on again.
         let is_own = id >> 48 == from & 0xffff;
         if is_own && !self.proposed.insert((from, id)) {
             return Err(format!("member {from:x} proposes the request {id:x} again"));
