@@ -1,4 +1,4 @@
-//! Chooses between K small batches in flight and one.
+//! Chooses the WAL's queue depth: whether up to K small batches may be in flight, or only one.
 //!
 //! A serial device, or a volume at its IOPS limit, only queues concurrent writes. An append then
 //! waits for K writes where one larger write would do. The rule compares median latencies:
@@ -10,8 +10,9 @@
 //!        lone writes are not much faster after all, or the hold is over
 //! ```
 //!
-//! The hold grows while depth K keeps proving slow, so a passing disturbance costs little. A busy
-//! shard adds to both latencies, which favours depth K.
+//! The *hold* is the number of windows (groups of writes) for which depth 1 stays in force. It
+//! grows only while depth K keeps proving slow, so a passing disturbance costs little. A busy shard
+//! adds to both latencies, which favours depth K.
 
 use std::time::Duration;
 
@@ -23,16 +24,18 @@ use crate::limits::{
 /// The queue depth of one WAL.
 #[derive(Default)]
 pub(super) struct Depth {
-    /// K.
+    /// K, the configured maximum of writes in flight.
     max: usize,
     /// The latencies of the current window, and how many of its writes ended at full depth.
     window: Vec<Duration>,
     full_count: usize,
-    /// The latency that led to depth 1.
+    /// The median latency at full depth that caused the last switch to depth 1.
     queued: Duration,
-    /// The lowest latency since then. It fades at depth K, so that depth 1 is tried again.
+    /// The lowest median latency since that switch, which estimates the latency of a lone write. It
+    /// decays at depth K, so that depth 1 is eventually tried again.
     alone: Duration,
-    /// The length of the last hold, and the windows that remain of it; none at depth K.
+    /// For how many windows depth 1 was last chosen, and how many of those remain. `windows_left`
+    /// is 0 at depth K.
     hold_windows: u32,
     windows_left: u32,
 }
@@ -49,7 +52,7 @@ impl Depth {
         if self.windows_left > 0 && record_bytes <= WAL_SMALL_BATCH_BYTES { 1 } else { self.max }
     }
 
-    /// Records a completed write, which was one of `in_flight_count`.
+    /// Records the latency of a completed write. `in_flight_count` includes that write.
     pub fn note_write(&mut self, latency: Duration, in_flight_count: usize) {
         assert!(in_flight_count <= self.max, "W3: {in_flight_count} writes in flight");
         self.window.push(latency);
@@ -87,8 +90,9 @@ mod tests {
 
     use super::*;
 
-    /// A token bucket before a latency, in microseconds. One that starts a write only each latency
-    /// and has no burst is serial.
+    /// A simulated device: a token bucket limits how often writes start, and each then takes
+    /// `latency`. Times are in microseconds. With `interval` equal to the latency and no burst, the
+    /// device is serial.
     #[derive(Clone, Copy)]
     struct Device {
         interval: u64,
@@ -131,7 +135,8 @@ mod tests {
         (*latencies.select_nth_unstable(half).1, 100 * narrow / count)
     }
 
-    /// At depth 4, an append would take about 9 ms on each of these.
+    /// Devices that only queue concurrent writes get depth 1 for small batches. At depth 4, an
+    /// append would take about 9 ms on each of them.
     #[test]
     fn a_device_that_only_queues_gets_one_write() {
         let capped = Device { burst: 50, latency: (2000, 2400), ..SERIAL };
@@ -157,7 +162,8 @@ mod tests {
         }
     }
 
-    /// The slow device in between has the latency that the serial one has at depth 4.
+    /// The device is serial, then slow but parallel, then serial again, and the depth adapts each
+    /// time. The slow device has the same latency as the serial one has at depth 4.
     #[test]
     fn the_depth_follows_a_device_that_changes() {
         let slow = Device { latency: (8000, 8000), ..PARALLEL };

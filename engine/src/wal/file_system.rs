@@ -6,8 +6,8 @@ use ringbolt_io::Io;
 
 use crate::wal::types::Mode;
 
-/// Names the way in which batches are written (W8). Warns of a copy-on-write file system, and of
-/// overlayfs.
+/// Logs whether batches are written with direct or buffered I/O (W8). Warns of a copy-on-write file
+/// system, and of overlayfs.
 pub(super) async fn log_file_system(io: &Io, directory: &Path, mode: Mode, is_direct: bool) {
     let path = directory.display();
     let kind = io.disk().file_system(directory).await.ok();

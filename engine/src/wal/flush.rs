@@ -36,7 +36,8 @@ pub(super) async fn run_flusher(shared: Rc<Shared>) {
 
 /// Makes every submitted batch durable.
 pub(super) async fn flush_now(shared: &Shared) {
-    // W4: no write may follow the sync in a block that the sync covers.
+    // Start a new block for later batches: a block that this sync makes durable must never be
+    // written again (W4).
     shared.state.borrow_mut().close_block();
     let target = shared.state.borrow().last_sequence;
     std::future::poll_fn(|context| {

@@ -192,15 +192,16 @@ pub fn block_padding(after: &[u8]) -> usize {
     if rest.iter().all(|byte| *byte == 0) { rest.len() } else { 0 }
 }
 
-/// The offset of the next place after the start of `block` where a packed batch may begin, or else
-/// the length of `block`.
+/// The offset in `block` of the next packed batch header after the first byte, judging by its magic
+/// number. Returns the length of `block` if there is none.
 #[must_use]
 pub fn next_candidate(block: &[u8]) -> usize {
     let mut offsets = (HEADER_BYTES..block.len()).step_by(HEADER_BYTES);
     offsets.find(|at| block[*at..].starts_with(&MAGIC)).unwrap_or(block.len())
 }
 
-/// Encodes a batch into `into`, of `batch_size` or `packed_size`. Returns its chain value.
+/// Encodes a batch into `into`, whose length must be its `batch_size` or `packed_size`. Returns its
+/// chain value.
 pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
     let body_bytes: usize = records.iter().map(Record::size).sum();
     let version = if into.len() == batch_size(body_bytes) { VERSION } else { VERSION_PACKED };
@@ -329,7 +330,8 @@ pub fn decode(batch: &[u8]) -> Result<Decoded, DecodeError> {
     decode_with(batch, Bytes::copy_from_slice)
 }
 
-/// Like [`decode`]. The entries are slices of what `keep` makes of the body.
+/// Like [`decode`], but `keep` turns the body into `Bytes`, by copying or sharing it. The entries
+/// are slices of those bytes.
 pub fn decode_with(
     batch: &[u8],
     keep: impl FnOnce(&[u8]) -> Bytes,
@@ -417,7 +419,8 @@ impl Encoder<'_> {
     }
 }
 
-/// Whether `bytes` begin like a header, or have `salt` where a header has it.
+/// Whether `bytes` may be a damaged batch header: they start with the magic number, or have `salt`
+/// at the offset of a header's salt.
 #[must_use]
 pub fn resembles_header(bytes: &[u8], salt: u64) -> bool {
     bytes.starts_with(&MAGIC) || bytes.get(40..48) == Some(&salt.to_le_bytes())

@@ -45,7 +45,7 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
         shared.reserver.start_if_needed();
         shared.disposal.make_room_for(shared.state.borrow().sealed.len());
         shared.disposal.start_if_needed();
-        // This comes first, because appends may be waiting for it.
+        // Prepare the next segment first, because appends may be waiting for it.
         let mut worked = prepare_next_segment(shared, manifest_file).await?;
         check_free_space(shared).await;
         worked |= release_segments(shared, manifest_file).await?;
@@ -85,8 +85,9 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
     }
 }
 
-/// Samples the free space. Limits the log that is retained for backups to half of the space that
-/// would be free without it: waiting for ENOSPC would refuse writes, in other keyspaces too.
+/// Samples the free disk space, and checks whether the segments retained for backups take more than
+/// half of what would be free without them. They are then released early: waiting for ENOSPC would
+/// refuse writes, in other keyspaces too.
 async fn check_free_space(shared: &Shared) {
     if shared.state.borrow().config.mode == Mode::Memory {
         return;
@@ -128,7 +129,8 @@ async fn release_segments(
             }
         }
         if !state.has_pending() {
-            // The proposal may be gone. If not, it asks again.
+            // Drop the request for a large segment, because its proposal may be gone. A proposal
+            // that still waits will ask again.
             state.large_segment_bytes.set(0);
         }
     }
@@ -154,8 +156,9 @@ async fn remove_surplus_segments(
     let manifest = {
         let mut state = shared.state.borrow_mut();
         let short = state.reserve_needs_segments();
-        // Delete a surplus one segment at a time: the others may yet be needed again. A program
-        // that copies the directory may still need those that the last checkpoint has released.
+        // Unless space is short, delete one surplus segment at a time: the others may be needed
+        // again. Delete none while `keeps_released` is set, because a program that is copying the
+        // directory may still need the segments that the last checkpoint released.
         let may_delete = shared.disposal.is_idle() && !shared.keeps_released.get();
         while state.unused_count() > WAL_SEGMENTS_SPARE
             && (short || (may_delete && paths.is_empty() && state.has_surplus()))
@@ -187,7 +190,8 @@ async fn shrink_unused_segments(
     let (large, next, min_size, manifest) = {
         let mut state = shared.state.borrow_mut();
         let min_size = state.new_segment_bytes_min();
-        // Pending appends were admitted on the basis of the current segment sizes.
+        // Do not shrink while appends are pending: they were admitted on the basis of the current
+        // segment sizes.
         if !state.reserve_needs_segments()
             || state.has_pending()
             || state.largest_unused_bytes() <= min_size
@@ -266,8 +270,8 @@ async fn prepare_next_segment(
     };
     let segment = match open_free(shared, free, direct).await {
         Ok(segment) => segment,
-        // It holds no data, so another can take its place. The rest of the directory may be next,
-        // and a failure now would end the process before that is noticed.
+        // A free segment holds no data, so another can take its place. Someone may be deleting the
+        // whole directory, and a failure here would end the process before it has noticed that.
         Err(OpenError::Io { file, source }) if source.kind() == io::ErrorKind::NotFound => {
             tracing::warn!(file = %file.display(), "a free WAL segment is missing");
             return Ok(true);
@@ -289,8 +293,9 @@ async fn prepare_next_segment(
     Ok(true)
 }
 
-/// Takes the free segment that must be prepared, if any. One that a large entry waits for replaces
-/// a smaller prepared one, which has not been written to and so becomes free again.
+/// Takes the free segment to prepare next, if one is needed. If a large entry does not fit the
+/// segment that is already prepared, a larger one replaces it. The smaller one has not been written
+/// to, and so becomes free again.
 fn take_next_to_prepare(state: &mut WalState) -> Option<FreeSegment> {
     let large = state.large_segment_bytes.get();
     let is_prepared = state.next.as_ref().is_some_and(|next| next.size >= large);
@@ -335,7 +340,8 @@ async fn open_free(shared: &Shared, free: FreeSegment, direct: bool) -> Result<S
     let path = shared.directory.join(file_name(free.number));
     let file = open_file(&shared.io, &path, direct).await?;
     lock(&shared.io, &file, &path, shared.io.now()).await?;
-    // Otherwise every direct write would have to invalidate the pages of the last generation.
+    // Evict the pages of the previous generation, or every direct write would have to invalidate
+    // them.
     file.evict().await;
     Ok(Segment::new_generation(&shared.io, free, file, path))
 }

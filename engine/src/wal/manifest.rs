@@ -74,7 +74,7 @@ pub struct SegmentEntry {
 pub struct Manifest {
     /// Incremented by every slot write.
     pub serial: u64,
-    /// Incremented by every open, and stored in the batches of that run.
+    /// Incremented by every open, and stored in the batches that are written until the next open.
     pub epoch: u64,
     /// Random, fixed when the WAL is created.
     pub log_id: u64,
@@ -83,15 +83,17 @@ pub struct Manifest {
     pub incarnation: u64,
     /// The machine's boot id at the last open.
     pub boot_id: [u8; 16],
-    /// The id that the manifest's file had at the last open; 0 if unknown. A copy has another.
+    /// The file system's id of the manifest file at the last open; 0 if unknown. A copied file has
+    /// a different id, which is how a copy is recognized.
     pub file_id: u32,
     /// The mode of the last open.
     pub mode: Mode,
     /// The WAL was closed: all batches are durable and none follows `end_sequence`.
     pub clean_shutdown: bool,
-    /// Acknowledged history may have been lost, and no revision fence is recorded yet.
+    /// Acknowledged writes may have been lost, and the revision fence (the jump of the revision
+    /// that must follow such a loss) is not recorded yet.
     pub shortened: bool,
-    /// No higher revision was issued.
+    /// No revision above this one was ever issued.
     pub revision_ceiling: Revision,
     /// All batches up to this sequence number are durable.
     pub watermark: u64,
@@ -372,7 +374,7 @@ impl ManifestFile {
         self.file.write_at(buffer, offset, Durability::Disk).await.0
     }
 
-    /// The open file and its path, for a guard.
+    /// The open file and its path, by which a `Guard` notices that the file was deleted or moved.
     #[must_use]
     pub fn witness(&self) -> ringbolt_io::Witness {
         (self.file.clone(), self.path.clone())

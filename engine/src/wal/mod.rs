@@ -12,7 +12,8 @@
 //! - W2 A segment is preallocated once and then recycled; the commit path never extends a file.
 //!   Asserted in `WalState::next_batch`. Every start allocates the holes that a copy has left
 //!   (`recovery::holes`). Tests: `segments_are_recycled`, `tests/sizing`, `tests/sparse`.
-//! - W3 At most K batches are in flight, and no append waits for a timer: `Shared::submit`. Test:
+//! - W3 At most K batches are in flight (`WalConfig::batches_in_flight_max`), and no append waits
+//!   for a timer: `Shared::submit`. Test:
 //!   `group_commit_batches_appends_while_writes_are_in_flight`.
 //! - W4 Writes cover whole blocks, and a block with a durable batch is not written again in its
 //!   segment's generation. In `Safe` mode every batch has blocks of its own. `NoFsync` mode adds
@@ -37,9 +38,9 @@
 //!   (`store::preload`). Without direct I/O, reads and writes share the cache. Tests: `tests/real`,
 //!   `a_second_open_waits_for_the_lock`, `direct_and_buffered_are_never_mixed`,
 //!   `stale_pages_hide_no_acknowledged_write`, `replica/tests/page_cache`.
-//! - W9 Zeros are written only after the last batch of the active segment. Until they complete, no
-//!   batch reaches them and the segment is not sealed. Asserted in `zeroing`. Tests:
-//!   `tests/zeroing`.
+//! - W9 Zeros, which prepare preallocated space for small batches, are written only after the last
+//!   batch of the active segment. Until that write completes, no batch overlaps it and the segment
+//!   is not sealed. Asserted in `zeroing`. Tests: `tests/zeroing`.
 
 mod create;
 mod depth;

@@ -64,12 +64,14 @@ pub struct WalLock {
 }
 
 impl WalLock {
-    /// Whether a start in `mode` must not use the page cache, whatever confirms its pages (W8).
+    /// Whether a start in `mode` must distrust the page cache altogether, even pages that the
+    /// checksum chain would confirm (W8).
     ///
-    /// A copy and a `NoFsync` run have written through the cache, and a failed writeback leaves
-    /// good pages over bad blocks. A `NoFsync` start reads even the end of the log through the
-    /// cache, where direct writes may have left stale pages. After a loss, recovery also looks at
-    /// the batches that were cut off, which no chain confirms.
+    /// That is so in three cases. A copy, or the previous process in `NoFsync` mode, wrote through
+    /// the cache, where a failed writeback leaves good pages over bad blocks. A `NoFsync` start
+    /// reads even the end of the log through the cache, where earlier direct writes may have left
+    /// stale pages. And after a loss, recovery also looks at the batches that were cut off, which
+    /// no chain confirms.
     #[must_use]
     pub fn doubts_cache(&self, mode: Mode) -> bool {
         let Ok((_, manifest)) = &self.loaded else { return true };
@@ -93,7 +95,7 @@ pub(super) async fn lock_wal(io: &Io, directory: &Path) -> Result<WalLock, OpenE
         return Err(OpenError::Missing(directory.to_path_buf()));
     }
     let (path, deadline) = (directory.join(MANIFEST_FILE), lock_deadline(io));
-    // Whether the manifest is granted direct I/O decides that for the segments too (W8).
+    // The segments use direct I/O only if the manifest gets it here (W8).
     let file = io.disk().open(&path, OpenFlags::WAL).await.map_err(io_error(&path))?;
     lock(io, &file, &path, deadline).await?;
     let loaded = ManifestFile::load(file.clone(), &path).await;
@@ -141,7 +143,8 @@ pub(super) async fn open(
         segment_bytes_min: segment_bytes_min(&config),
     };
     let mut state = WalState::new(config.clone(), constants, &manifest);
-    // This open persists the flag, so a second crash before the fence cannot hide the loss.
+    // This open persists the flag, so that a second crash before the revision fence is committed
+    // cannot hide the loss.
     state.shortened |= may_have_lost_writes(&manifest, boot_id);
     if config.mode == Mode::Memory {
         manifest_file.write_both(&state.manifest(0, None)).await.map_err(io_error(&path))?;
@@ -151,7 +154,8 @@ pub(super) async fn open(
     let reading = Context::reading(io, directory, &config);
     let context = Context { lock_deadline: deadline, is_read_only: false, feed, ..reading };
     if doubts_cache {
-        // This open removes the reason for the doubt from the manifest.
+        // Evict the doubtful pages now. This open rewrites the manifest, so the next start would no
+        // longer see a reason to distrust them.
         distrust_all(&context).await?;
     }
     let (scanned, mut content) = match loss {
@@ -206,10 +210,12 @@ async fn read_log(
     drop(first);
     let directory = context.directory.display();
     tracing::info!(%directory, "reading the WAL again, without the page cache");
-    // What the feed has passed on so far counts only if the second attempt confirms it (WF2).
+    // The entries that the feed has already passed on count only if the second attempt confirms
+    // them (WF2).
     context.feed.inspect(|feed| feed.stop());
     cached::distrust(context.io, context.directory).await?;
-    // Reads of the first attempt may still be in flight, and they hold its locks.
+    // Use a new lock deadline: reads of the first attempt may still be in flight, and they keep its
+    // files locked.
     attempt(false, lock_deadline(context.io)).await
 }
 
@@ -223,8 +229,8 @@ async fn checked(
     Ok((Scanned { scans, walk }, content))
 }
 
-/// Makes the scanned batches durable. Linux reports a failed writeback only once, so after a
-/// failure the next start must not find the pages (WP3).
+/// Makes the scanned batches durable. If that fails, evicts the cached pages (WP3): Linux reports a
+/// failed writeback only once, so the next start would trust them.
 async fn sync_segments(context: &Context<'_>, scanned: &Scanned) -> Result<(), OpenError> {
     if planted::is(Planted::RecoveryWithoutSync) {
         return Ok(());
@@ -244,7 +250,8 @@ async fn distrust_all(context: &Context<'_>) -> Result<(), OpenError> {
     result.and(cached::distrust(context.io, context.checkpoint_directory).await)
 }
 
-/// Follows and replays the chain. Fails for all that `loss` does not accept, and changes no file.
+/// Follows the checksum chain and replays its batches. Fails on any damage that `loss` does not
+/// accept. Changes no file.
 pub(super) async fn check(
     context: &Context<'_>,
     manifest: &Manifest,
@@ -266,8 +273,9 @@ pub(super) async fn check(
     Ok((walk, content))
 }
 
-/// Fails before recovery reuses the released segments, which may lead from an earlier checkpoint to
-/// the missing one. A checkpoint beyond the end of the log is for the caller to report.
+/// Fails if the checkpoint file that the WAL names is missing. It must fail before recovery reuses
+/// the released segments, whose entries may still lead from an earlier checkpoint to the missing
+/// one. If there is a checkpoint beyond the end of the log, the caller reports that instead.
 async fn refuse_missing_checkpoint(
     context: &Context<'_>,
     content: &Content,
@@ -332,7 +340,8 @@ fn recovered(
     }
 }
 
-/// Corruption that remains after accepting the loss cannot be repaired.
+/// Turns `Corrupt` into `Unrecoverable`: corruption that remains after accepting the loss cannot be
+/// repaired.
 pub(super) fn into_unrecoverable(error: OpenError) -> OpenError {
     match error {
         OpenError::Corrupt(corruption) => OpenError::Unrecoverable(corruption),

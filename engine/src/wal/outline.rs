@@ -1,7 +1,7 @@
 //! The outline of a recovered log: which entries it has and where they are, without their data.
 //!
-//! It takes about a hundred bytes per read of a segment, so a start can check and replay a WAL that
-//! is far larger than its memory.
+//! The outline takes about a hundred bytes for each chunk that is read from a segment, so a start
+//! can check and replay a WAL that is far larger than its memory.
 
 use std::path::{Path, PathBuf};
 
@@ -21,7 +21,7 @@ pub struct Run {
     pub kind: u8,
 }
 
-/// The adjacent batches that hold a run.
+/// Where a `Run` of entries is stored: a range of adjacent batches in one segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Extent {
     /// The segment's position in `LogOutline::segments`.
@@ -86,8 +86,8 @@ impl LogOutline {
         Some((self.segments.get(extent.segment)?, extent.start))
     }
 
-    /// Adds a run, which replaces all entries at its first index and above. The error is the pair
-    /// of expected and found for a corruption report.
+    /// Adds a run, which replaces all entries at its first index and above. Fails if the run does
+    /// not continue the log, with the "expected" and "found" texts for a corruption report.
     pub(super) fn push(&mut self, run: Run, extent: Extent) -> Result<(), (String, String)> {
         let replaces = self.last_index() >= Some(run.first);
         if replaces {

@@ -21,13 +21,13 @@ pub(super) enum SegmentPressure {
     Normal,
     /// A checkpoint is due, whatever the size of the state.
     CheckpointDue,
-    /// The remaining entries are kept for consensus and for operations that free space.
+    /// The remaining slots of the list are kept for consensus and for operations that free space.
     NearlyFull,
-    /// The remaining entries are kept for recovery; no further segment is prepared.
+    /// The remaining slots of the list are kept for recovery; no further segment is prepared.
     Full,
 }
 
-// `NearlyFull` implies `CheckpointDue`.
+// Checks that a list that is `NearlyFull` has also passed the threshold of `CheckpointDue`.
 const _: () = assert!(WAL_SEGMENTS_DUE + 2 + WAL_LIST_RESERVE + WAL_LIST_SPARE <= WAL_SEGMENTS_MAX);
 
 impl WalState {
@@ -76,8 +76,8 @@ impl WalState {
         self.unused_count() >= WAL_SEGMENTS_SPARE - 1 && self.offset + needed <= active.size
     }
 
-    /// Whether a write to the active segment can meet ENOSPC, which would stop the WAL. Batches
-    /// then move to the next segment as soon as there is one.
+    /// Whether the active segment has holes, so that a write to it can fail with ENOSPC and stop
+    /// the WAL. Batches then move to the next segment as soon as there is one.
     pub fn is_active_sparse(&self) -> bool {
         self.active.as_ref().is_some_and(|active| self.sparse.contains(&active.number))
     }
@@ -118,7 +118,7 @@ impl WalState {
         self.supply_failed.get() || self.reservation.is_short()
     }
 
-    /// Whether it `needs_space`, or would before the state has doubled.
+    /// Whether the WAL `needs_space` now, or would need it before the state has doubled in size.
     pub fn needs_space_soon(&self) -> bool {
         let reservation = &self.reservation;
         self.needs_space() || reservation.growth_left_bytes() < reservation.checkpoint_bytes()
@@ -131,8 +131,9 @@ impl WalState {
         available.saturating_sub(spare + self.bytes_owed_to_reserve())
     }
 
-    /// Whether a checkpoint is due because the disk is short of space or soon will be, and would
-    /// release a segment. It starts while as much room is left as the WAL has used.
+    /// Whether a checkpoint is due because the disk is short of space or soon will be, and the
+    /// checkpoint would release a segment. "Soon" means that the WAL has grown by more since the
+    /// last checkpoint than it has room left.
     pub fn needs_checkpoint_for_space(&self) -> bool {
         let is_uncovered = |segment: &Segment| segment.max_index > self.checkpoint_durable;
         let worthwhile = self.reservation.checkpoint_bytes() / WAL_EARLY_CHECKPOINT_DIVISOR;
@@ -148,8 +149,9 @@ impl WalState {
             && self.config.mode != Mode::Memory
     }
 
-    /// Whether segments for large entries of `bytes` in all can be created after the pending ones.
-    /// A segment may stay half empty, and the checkpoint reserve grows by as much as it holds.
+    /// Whether the disk surely has space for segments that hold large entries of `bytes` in total,
+    /// after the pending appends. It takes four times the size: a segment may stay half empty, and
+    /// the checkpoint reserve must grow too.
     pub fn has_ample_space(&self, bytes: usize) -> bool {
         let free = self.disk_free_bytes.saturating_sub(self.bytes_owed_to_reserve());
         !self.needs_space() && free / 4 >= (self.pending_bytes + bytes) as u64
@@ -173,8 +175,8 @@ impl WalState {
         self.config.shares_file_system() && self.reservation.is_short()
     }
 
-    /// The space for one more segment, if an entry of `bytes` needs that segment and only the
-    /// checkpoint reserve can provide the space.
+    /// How much space to take from the checkpoint reserve for one more segment. `None` unless an
+    /// entry of `bytes` needs that segment and only the reserve can provide the space.
     pub fn space_to_borrow(&self, bytes: usize) -> Option<u64> {
         let is_needed = self.config.shares_file_system()
             && self.supply_failed.get()
@@ -184,12 +186,13 @@ impl WalState {
         is_needed.then(|| headroom::bytes_for(self.new_segment_bytes_min()))
     }
 
-    /// The first index that no durable checkpoint covers, or that is not released.
+    /// The first index that the WAL must keep, because no durable checkpoint covers it or the owner
+    /// has not released it.
     fn needed_from(&self) -> u64 {
         self.released.min(self.checkpoint_durable + 1)
     }
 
-    /// The oldest segments, as far as recovery needs none of them.
+    /// The oldest sealed segments, up to the first one that recovery still needs.
     pub fn obsolete_segments(&self) -> impl Iterator<Item = &Segment> {
         let below = self.needed_from();
         let sealed = self.sealed.iter();
@@ -218,8 +221,9 @@ impl WalState {
         count
     }
 
-    /// Whether a backup keeps `segment`, the oldest of `count` obsolete ones with `bytes` in all.
-    /// Beyond the size of the state, a full backup is cheaper than the log.
+    /// Whether `segment` is retained for a backup. It is the oldest of `count` obsolete segments
+    /// with `bytes` in total. Retention stops at the size of the state, beyond which a full backup
+    /// is cheaper than the log.
     fn is_retained_for_backup(&self, segment: &Segment, count: usize, bytes: u64) -> bool {
         self.backup_from.is_some_and(|from| segment.max_index >= from.0)
             && count <= WAL_BACKUP_SEGMENTS_MAX
@@ -229,7 +233,8 @@ impl WalState {
             && !self.reservation.is_short()
     }
 
-    /// Size of the headroom file; 0 if the checkpoint reserve serves that purpose.
+    /// Size of the headroom file, which sets aside the space for one segment that recovery may need
+    /// on a full disk. 0 if the checkpoint reserve serves that purpose.
     pub fn headroom_bytes(&self) -> u64 {
         let segment_bytes = self.new_segment_bytes_min();
         if self.config.shares_file_system() { 0 } else { headroom::bytes_for(segment_bytes) }

@@ -38,7 +38,8 @@ pub struct Preview {
     pub unreadable: u64,
     /// Whether the end of the WAL is missing, so that more entries may have existed.
     pub is_end_missing: bool,
-    /// Whether the manifest is rebuilt. It then cannot show that a segment was cut or removed.
+    /// Whether the manifest is lost and would be rebuilt. A rebuilt manifest cannot show that a
+    /// segment was truncated or removed.
     pub is_manifest_lost: bool,
 }
 
@@ -105,7 +106,9 @@ pub async fn preview(
 }
 
 impl Preview {
-    /// Collects the evidence of entries after `last_kept`. Batch `durable` did exist.
+    /// Fills in what the repair would lose after `last_kept`: the discarded entries, the number of
+    /// unreadable ones, and whether the end is missing. The batch with sequence number `durable` is
+    /// known to have existed.
     fn count_loss(&mut self, scans: &[Scan], last_kept: RaftIndex, durable: u64) {
         let mut batches: Vec<_> = scans.iter().flat_map(|scan| &scan.contents.batches).collect();
         batches.sort_by_key(|(_, batch)| (batch.header.sequence, batch.header.epoch));
@@ -125,8 +128,9 @@ impl Preview {
     }
 }
 
-/// Whether the last segment with a batch, or a later one, is shorter than the manifest says. The
-/// batches that were cut off took the evidence of their own durability with them.
+/// Whether the last segment with a batch, or a later one, is shorter than the manifest says.
+/// Durable batches may then be lost unnoticed, because the watermarks that would prove it were cut
+/// off with them.
 fn is_end_cut(scans: &[Scan], manifest: &Manifest) -> bool {
     let last = scans.iter().rposition(|scan| !scan.contents.batches.is_empty()).unwrap_or(0);
     scans[last..].iter().any(|scan| {
@@ -150,7 +154,8 @@ pub async fn is_uneven_copy(
         return Ok(false);
     }
     let _lock = lock_wal(io, directory).await?;
-    // A fresh copy is in the cache. The answer only decides whether direct reads look further.
+    // Read through the page cache, where a fresh copy still is. That is safe, because the answer
+    // only decides whether to look further with direct reads.
     let context = Context { reads_cache: true, ..Context::reading(io, directory, config) };
     let checked = match scan_listed(&context, &manifest, config, false, LossPolicy::Refuse).await {
         Ok(mut scans) => check(&context, &manifest, &mut scans, LossPolicy::Refuse).await.map(drop),
@@ -159,7 +164,8 @@ pub async fn is_uneven_copy(
     Ok(matches!(checked, Err(OpenError::Corrupt(_))))
 }
 
-/// Whether `Wal::accept_loss` would give up only what was written during the copying.
+/// Whether the WAL is a copy of a running one, of which `Wal::accept_loss` would give up only what
+/// was written during the copying.
 ///
 /// # Errors
 /// A file cannot be read.
@@ -175,7 +181,7 @@ pub async fn is_complete_copy(
     Ok(chain.await?.is_some_and(|chain| chain.is_complete && chain.is_proven))
 }
 
-/// Fails where an open does, and for a WAL that ends before the newest checkpoint.
+/// Checks the WAL as an open would, and also fails if the WAL ends before the newest checkpoint.
 async fn check_all(
     context: &Context<'_>,
     manifest: &Manifest,

@@ -23,8 +23,8 @@ pub struct EntryReader {
 }
 
 impl EntryReader {
-    /// Starts at the last seek point that is not above `index`. No later batch begins that low, so
-    /// the current version of the entry follows it.
+    /// A reader that starts at the last seek point whose index is not above `index`. No later batch
+    /// begins that low, so the current version of the entry comes after that point.
     pub(super) fn seek(state: &WalState, index: RaftIndex) -> Option<EntryReader> {
         let segments: Vec<_> = state.sealed.iter().chain(&state.active).collect();
         let (first, offset) = segments.iter().enumerate().rev().find_map(|(at, segment)| {
@@ -61,8 +61,9 @@ impl EntryReader {
         }
     }
 
-    /// Decodes the whole batches in `bytes` from `at` on, and moves the cursor past them. If the
-    /// batch after them is only cut off, also returns the length at which `bytes` would include it.
+    /// Decodes the whole batches in `bytes` from `at` on, and moves the cursor past them. If
+    /// `bytes` ends in the middle of the next batch, also returns the length that a read needs to
+    /// include it.
     fn decode_batches(
         &mut self,
         bytes: &[u8],
@@ -74,7 +75,8 @@ impl EntryReader {
             let padding = block_padding(rest);
             let rest = &rest[padding..];
             let Some(Ok(head)) = rest.get(..HEADER_BYTES).map(peek) else { break };
-            // What was read as padding may have been filled with batches since.
+            // The zeros that were read as padding may have been filled with batches since, so skip
+            // them only if no sequence number is missing.
             let follows = self.sequence.is_none_or(|last| head.header.sequence == last + 1);
             if head.header.salt != salt || (padding > 0 && !follows) {
                 break;

@@ -118,8 +118,8 @@ pub fn segment_bytes_for(record_bytes: usize) -> u64 {
     (BLOCK_BYTES + batch_size(record_bytes)) as u64
 }
 
-/// The blocks of a segment file of `size` bytes. A truncated block counts, because packed batches
-/// in it can be intact. A repair takes its missing bytes for zeros.
+/// The number of blocks in a segment file of `size` bytes. A truncated last block counts, because
+/// packed batches in it can be intact. A repair treats its missing bytes as zeros.
 pub fn blocks_in_file(size: u64) -> u32 {
     u32::try_from(size.div_ceil(BLOCK_BYTES as u64)).unwrap_or(u32::MAX)
 }

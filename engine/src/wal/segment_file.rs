@@ -12,7 +12,8 @@ use crate::limits::{WAL_ZERO_PAUSE, WAL_ZERO_SYNC_BYTES, WAL_ZERO_WRITE_BYTES};
 use crate::wal::files::PARTIAL_SUFFIX;
 use crate::wal::format::BLOCK_BYTES;
 
-/// Is told the end of each write of zeros beforehand, and returns whether to pause first.
+/// A callback that runs before each write of zeros. It gets the offset at which the write will end,
+/// and returns whether to pause first.
 pub type BeforeZeros<'a> = &'a dyn Fn(u64) -> bool;
 
 /// Creates a segment of `preferred` bytes, halving the size on ENOSPC down to `min_size`. Returns
@@ -54,7 +55,8 @@ async fn create(
     }
     match file.allocate(size).await {
         Ok(()) => {}
-        // Only written blocks are then certain to exist.
+        // The file system cannot preallocate, so the blocks must be written to be sure that they
+        // exist.
         Err(error) if error.kind() == io::ErrorKind::Unsupported => {
             write_zeros(io, &file, size, before).await?;
         }

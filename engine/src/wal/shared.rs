@@ -19,14 +19,16 @@ pub(super) struct Shared {
     pub state: RefCell<WalState>,
     /// `None` while the maintenance task owns it.
     pub manifest_file: RefCell<Option<ManifestFile>>,
-    /// The manifest and a separate checkpoint directory, for `Wal::guard`. Empty after `close`.
+    /// Open handles by which `Wal::guard` notices that the manifest or a separate checkpoint
+    /// directory was deleted or moved. Empty after `close`.
     pub witnesses: RefCell<Vec<Witness>>,
     /// Counts requests for a manifest write. `manifests_written` is the last request served.
     pub manifests_requested: Cell<u64>,
     pub manifests_written: Cell<u64>,
     /// The maintenance task already has a timer to persist the watermark, and needs no wakeup.
     pub idle_timer_armed: Cell<bool>,
-    /// Released segments that are not worth reusing. They are deleted unless `keeps_released`.
+    /// Released segments that are not worth reusing, and wait to be deleted. `keeps_released`
+    /// postpones their deletion.
     pub released: RefCell<Vec<PathBuf>>,
     pub keeps_released: Cell<bool>,
     pub supply: SingletonTask,
@@ -40,7 +42,7 @@ pub(super) struct Shared {
     pub completion_notify: Notify,
     /// Notified when the flusher may have work.
     pub flush_notify: Notify,
-    /// Notified when zeros may be due.
+    /// Notified when the task that writes zeros ahead of the batches may have work.
     pub zeroing_notify: Notify,
     pub wakeups: Rc<Wakeups>,
 }

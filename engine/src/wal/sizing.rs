@@ -1,8 +1,8 @@
 //! The sizes of new segments, and which released ones are kept.
 //!
-//! The WAL's files follow the *checkpoint interval*, the bytes between two checkpoints, which in
-//! turn follows the size of the state. On a small disk they follow the free space. An entry that is
-//! larger than the segments gets one of its own.
+//! Segment sizes scale with the *checkpoint interval*, the WAL bytes between two checkpoints, which
+//! in turn scales with the size of the state. On a small disk the free space limits them. An entry
+//! that is larger than the segments gets a segment of its own.
 
 use crate::limits::{
     WAL_OVERSIZE_FACTOR, WAL_SEGMENT_BYTES_FIRST, WAL_SEGMENTS_PER_INTERVAL, WAL_SEGMENTS_SPARE,
@@ -65,16 +65,17 @@ impl WalState {
         self.config.segment_bytes_first
     }
 
-    /// A share of the checkpoint interval. A WAL that is far longer, because checkpoints are late
-    /// or a backup retains it, gets larger segments too: the manifest can list only so many.
+    /// The size up to which new segments grow: a fraction of the checkpoint interval. A WAL that is
+    /// far longer, because checkpoints are late or a backup retains it, gets larger segments too,
+    /// because the manifest can list only so many.
     fn target_segment_bytes(&self) -> u64 {
         let length = self.interval_bytes.max(self.used_bytes() / 3);
         power_of_two_below(length / WAL_SEGMENTS_PER_INTERVAL).min(self.config.segment_bytes_max)
     }
 
-    /// The sizes at which a released segment is worth keeping. Half the wanted size is enough.
-    /// Otherwise a store that crosses a power of two between compactions would replace its segments
-    /// again and again, and each new one gets zeros.
+    /// The sizes at which a released segment is worth keeping. Half the size of a new segment is
+    /// enough. Otherwise a store that crosses a power of two between compactions would replace its
+    /// segments again and again, and each new one costs an extra pass of zeros.
     pub fn reusable_sizes(&self) -> std::ops::RangeInclusive<u64> {
         let wanted = self.next_segment_bytes();
         let smallest = (wanted / 2).max(self.new_segment_bytes_min());
@@ -88,8 +89,8 @@ impl WalState {
         free > 2 * filled && self.large_segment_bytes.get() == 0
     }
 
-    /// Whether the creation of a segment should leave the device to small durable writes. No write
-    /// may have to wait for the segment.
+    /// Whether the creation of a segment should pause between its writes, to leave the device to
+    /// small durable batches. It never pauses if an append might then have to wait for the segment.
     pub fn supply_may_pause(&self) -> bool {
         let is_half_empty = self.active.as_ref().is_none_or(|it| self.offset < it.size / 2);
         self.config.mode == Mode::Safe

@@ -91,7 +91,7 @@ pub(super) struct WalState {
     /// The last attempt to create a segment failed. Shared with `Disposal`.
     pub supply_failed: Rc<Cell<bool>>,
     /// Recovery found no free segment and had to create one, possibly from the checkpoint reserve,
-    /// or it left neither a segment nor the space for one to the next run.
+    /// or the next start would find neither a free segment nor the space for one.
     pub started_low_on_space: bool,
     pub reservation: Rc<Reservation>,
     /// The size of the segment that a waiting entry needs; 0 if an ordinary one will do.
@@ -102,7 +102,8 @@ pub(super) struct WalState {
     pub disk_free_bytes: u64,
     /// Byte offset of the next batch in the active segment.
     pub offset: u64,
-    /// The bytes of the block at `offset` that precede it. The next write repeats them.
+    /// The start of a partly filled last block, up to `offset`. Writes cover whole blocks, so the
+    /// next write repeats these bytes.
     open_block: Vec<u8>,
     /// Total size of the segments sealed so far. Adding `offset` gives the WAL position.
     pub sealed_bytes: u64,
@@ -112,7 +113,7 @@ pub(super) struct WalState {
     // Batches.
     pub last_sequence: u64,
     pub chain: u64,
-    /// When this run submitted its last batch.
+    /// When this process submitted its last batch.
     pub last_write: WallTime,
     /// All batches up to this sequence number have been written.
     pub completed: u64,
@@ -160,7 +161,8 @@ impl WalState {
     /// An empty state, for recovery to fill.
     pub fn new(config: WalConfig, constants: Constants, manifest: &Manifest) -> WalState {
         let reservation = Rc::new(Reservation::new(config.segment_bytes_first));
-        // Two writes of one block must not be reordered.
+        // Packed batches rewrite their last block, and two writes of one block must not be
+        // reordered. So only one may be in flight.
         let is_packed = config.mode == Mode::NoFsync;
         let depth = Depth::new(if is_packed { 1 } else { config.batches_in_flight_max });
         WalState {
@@ -321,7 +323,8 @@ impl WalState {
 
     // Encoding batches.
 
-    /// Whether the writes in flight allow another (W3, W9).
+    /// Whether another batch may be submitted: the queue depth allows it (W3), and it would not
+    /// overlap a write of zeros that is in flight (W9).
     pub fn may_submit(&self) -> bool {
         let end = self.offset + batch_size(self.pending_bytes) as u64;
         self.in_flight.len() < self.depth.limit(self.pending_bytes) && !self.zeroing.blocks(end)
@@ -453,7 +456,8 @@ impl WalState {
     }
 
     fn note_records(&mut self, records: &[Record], offset: u64) {
-        // A batch that holds several appends may go back to a lower index.
+        // A batch that holds several appends may go back to a lower index, so its first entry need
+        // not be its lowest.
         let lowest = records.iter().filter_map(Record::entry).map(|entry| entry.index.0).min();
         if let (Some(index), Some(active)) = (lowest, &mut self.active) {
             active.note_batch(index, offset);
@@ -521,7 +525,8 @@ impl WalState {
         buffer
     }
 
-    /// Keeps the buffer of a completed write for reuse, unless it is huge. The largest ones stay.
+    /// Keeps the buffer of a completed write for reuse, unless it is huge. When the pool is full,
+    /// the largest buffers are kept.
     pub fn recycle_buffer(&mut self, buffer: AlignedBuffer) {
         if buffer.capacity() > WAL_BUFFER_KEPT_BYTES_MAX {
             return;

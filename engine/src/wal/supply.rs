@@ -39,7 +39,8 @@ async fn supply_segment(shared: Rc<Shared>) {
                     let error = error_text(&error);
                     tracing::warn!(file = %path.display(), %error, "cannot create a WAL segment");
                 }
-                // A deletion of the directory that is still in progress may have taken the file.
+                // The error may pass. The file is not found if someone is still deleting the
+                // directory.
                 let may_pass =
                     is_resource_shortage(&error) || error.kind() == io::ErrorKind::NotFound;
                 if state.is_stalled() && state.free.is_empty() && !may_pass {
@@ -62,7 +63,8 @@ async fn supply_segment(shared: Rc<Shared>) {
             return;
         }
     };
-    // Recovery on a full disk may have used the headroom. Restore it now that there is space.
+    // Recovery on a full disk may have used up the headroom file. Restore it now that there is
+    // space.
     let headroom_bytes = shared.state.borrow().headroom_bytes();
     headroom::reserve(&shared.io, &shared.directory, headroom_bytes).await;
     let mut state = shared.state.borrow_mut();

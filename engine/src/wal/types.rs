@@ -44,7 +44,7 @@ pub struct Entry {
 }
 
 impl Entry {
-    /// The run of only this entry.
+    /// A `Run` that consists of only this entry.
     pub(super) fn run(&self) -> Run {
         Run { first: self.index, last: self.index, term: self.term, kind: self.kind }
     }
@@ -121,7 +121,8 @@ pub struct WalConfig {
     pub batch_bytes_max: usize,
     /// Size of the largest entry that will be appended.
     pub entry_bytes_max: usize,
-    /// K: the most batches in flight. A device that only queues them gets fewer.
+    /// The most batches that may be in flight, called K elsewhere. A device that only queues
+    /// concurrent writes gets fewer.
     pub batches_in_flight_max: usize,
     /// How long `NoFsync` mode waits before it syncs a written batch.
     pub flush_interval: Duration,
@@ -189,7 +190,7 @@ pub struct RepairHints<'a> {
     pub identity: &'a dyn Fn(u64) -> Identity,
     /// The newest intact checkpoint on disk, in case the WAL has lost its record.
     pub checkpoint: Option<Checkpoint>,
-    /// The highest revision that files other than the WAL's have a trace of.
+    /// The highest revision that is known from files other than the WAL's.
     pub revision: Revision,
 }
 
@@ -218,11 +219,11 @@ pub struct Recovered {
     pub entries: Vec<Entry>,
     /// The newest checkpoint record.
     pub checkpoint: Option<Checkpoint>,
-    /// Whether the previous run ended with a successful `close`.
+    /// Whether the previous process ended with a successful `close`.
     pub clean_shutdown: bool,
     /// The current boot id of the machine.
     pub boot_id: [u8; 16],
-    /// The mode of the previous run.
+    /// The mode in which the previous process ran.
     pub previous_mode: Mode,
     /// No revision above this one was ever issued.
     pub revision_ceiling: Revision,
@@ -238,7 +239,8 @@ pub struct Recovered {
 }
 
 impl Recovered {
-    /// A corruption report for the entry at `index`, with the file and offset of its run.
+    /// A corruption report for the entry at `index`, with the file and offset of a batch at or
+    /// shortly before that entry.
     #[must_use]
     pub fn corruption(&self, index: RaftIndex, expected: &str, found: &str) -> Corruption {
         let (file, offset) = self.log.location(index).unwrap_or((Path::new(""), 0));
@@ -341,7 +343,8 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// What is wrong, and the next step for a member without peers if the WAL alone tells it.
+    /// What is wrong, and what the operator of a member without peers should do next, if the WAL's
+    /// error is enough to tell.
     pub(crate) fn explain(&self) -> (String, Option<String>) {
         let at = |path: &Path, found: &str| format!("{}: {found}", path.display());
         let (cause, next) = match self {

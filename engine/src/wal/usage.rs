@@ -1,7 +1,8 @@
 //! How much of its disks a keyspace needs, and how much it can have.
 //!
-//! Most of the files on a roomy disk are WAL, which shrinks when space gets short. So the need is
-//! only what cannot shrink, and the capacity is the free space with the keyspace's own files.
+//! Most of the files on a roomy disk are WAL, which shrinks when space gets short. So the *need*
+//! counts only what cannot shrink, and the *capacity* is the free space plus the size of the
+//! keyspace's own files.
 
 use std::path::Path;
 
@@ -16,7 +17,8 @@ impl Shared {
         needs.into_iter().zip(self.capacities_bytes.borrow().iter().copied()).collect()
     }
 
-    /// Measures the capacities. If that fails, as when a file is renamed, the last ones stay.
+    /// Measures the capacity of each file system. If that fails, as when a file is renamed
+    /// meanwhile, the previous values are kept.
     pub async fn measure_disks(&self, checkpoint_bytes: u64) {
         let config = self.state.borrow().config.clone();
         if config.mode == Mode::Memory {
@@ -33,12 +35,13 @@ impl Shared {
         self.capacities_bytes.replace(capacities);
     }
 
-    /// What `admits_write` demands: the active and the spare segments, and the reserve beside the
-    /// newest checkpoint.
+    /// The bytes on each file system without which `admits_write` refuses writes: the active and
+    /// the spare segments, the newest checkpoint, and the reserve for the next one.
     fn needed_bytes(&self, checkpoint_bytes: u64) -> Vec<u64> {
         let state = self.state.borrow();
         let least = state.new_segment_bytes_min();
-        // A large active segment stays until it is full, which it never gets without writes.
+        // Count a large active segment at its real size. It is replaced only when it is full, and
+        // it never fills up while writes are refused.
         let active = state.active.as_ref().map_or(least, |active| active.size.max(least));
         let segments = active + WAL_SEGMENTS_SPARE as u64 * least;
         let peak = checkpoint_bytes + state.reservation.tombstone_bytes.get();
@@ -61,7 +64,8 @@ impl Shared {
                 own = own.saturating_add(disk.size(&directory.join(name)).await.ok()??);
             }
         }
-        // A file that was deleted meanwhile is in the second sample.
+        // Sample the free space again: a file that was deleted meanwhile is missing from `own`, but
+        // its space is in the second sample.
         Some(own.saturating_add(free.max(disk.free_bytes(directories[0]).await.ok()?)))
     }
 }

@@ -73,7 +73,8 @@ impl Wal {
         open::lock_wal(io, directory).await
     }
 
-    /// Like `open`, for a WAL that the caller has already locked. The scan fills `feed`.
+    /// Like `open`, for a WAL that the caller has already locked. The scan passes the committed
+    /// entries to `feed` as it reads them.
     ///
     /// # Errors
     /// The same as `open`.
@@ -141,8 +142,9 @@ impl Wal {
         (Wal { shared, tasks: Rc::new(RefCell::new(tasks)) }, recovered)
     }
 
-    /// Guards the directories of the WAL and of the checkpoints. The witnesses are the manifest,
-    /// the active segment and, since no file in it lasts, a separate checkpoint directory itself.
+    /// Returns a guard that notices when the directory of the WAL or of the checkpoints is deleted
+    /// or moved. It watches open handles of the manifest, of the active segment and, since no file
+    /// in it lasts, of a separate checkpoint directory itself.
     pub async fn guard(&self) -> Rc<Guard> {
         let Shared { io, directory, state, witnesses, .. } = &*self.shared;
         let checkpoints = state.borrow().config.checkpoint_directory(directory).to_path_buf();
@@ -261,8 +263,8 @@ impl Wal {
         self.shared.state.borrow().admits_write(bytes)
     }
 
-    /// Whether the disk lacks space for the spare segments or the next checkpoint. This precedes
-    /// the end of `admits_write`.
+    /// Whether the disk lacks space for the spare segments or the next checkpoint. This is an early
+    /// warning: `admits_write` may still be true.
     #[must_use]
     pub fn is_short_of_space(&self) -> bool {
         let state = self.shared.state.borrow();
@@ -275,8 +277,8 @@ impl Wal {
         self.shared.state.borrow().reservation.sufficient_for_bytes()
     }
 
-    /// For each file system: the bytes without which a state of `checkpoint_bytes` takes no writes,
-    /// and those that it could have at the last `measure_disks`.
+    /// For each file system: the bytes that a state of `checkpoint_bytes` needs in order to accept
+    /// writes, and the bytes that were available to it at the last `measure_disks`.
     #[must_use]
     pub fn disk_usage(&self, checkpoint_bytes: u64) -> Vec<(u64, u64)> {
         self.shared.disk_usage(checkpoint_bytes)
@@ -303,7 +305,8 @@ impl Wal {
         }
     }
 
-    /// Notes how an attempt to write a checkpoint has ended, for `fault`.
+    /// Records how an attempt to write a checkpoint has ended, so that `fault` can report the
+    /// error.
     pub fn note_checkpoint_attempt(&self, error: Option<&std::io::Error>) {
         self.shared.checkpoint_fault.note(error);
     }
@@ -345,7 +348,8 @@ impl Wal {
     pub fn can_hold(&self, bytes: usize) -> bool {
         let can_hold = self.shared.state.borrow().can_hold(bytes);
         if !can_hold {
-            // The verdict rests on a sample of the free space. Take a new one for the next attempt.
+            // The answer rests on a sample of the free space. Have a new sample taken for the next
+            // attempt.
             self.shared.wakeups.maintenance.notify();
         }
         can_hold
@@ -364,7 +368,8 @@ impl Wal {
         has_capacity
     }
 
-    /// Sets the expected WAL bytes between two checkpoints, which the sizes of segments follow.
+    /// Sets the expected WAL bytes between two checkpoints, which determine the size of new
+    /// segments.
     pub fn set_checkpoint_interval(&self, bytes: u64) {
         self.shared.state.borrow_mut().interval_bytes = bytes;
     }
@@ -377,7 +382,8 @@ impl Wal {
         }
     }
 
-    /// Sets what deletes may add to the checkpoint. That space is kept free, but not preallocated.
+    /// Sets by how many bytes the tombstones of deletes may enlarge the checkpoint. That space is
+    /// kept free, but not preallocated.
     pub fn set_tombstone_bytes(&self, bytes: u64) {
         self.shared.state.borrow().reservation.tombstone_bytes.set(bytes);
     }
@@ -399,8 +405,9 @@ impl Wal {
         self.shared.state.borrow().reservation.set_newest(bytes);
     }
 
-    /// Has a segment created from the checkpoint reserve, if an entry of `bytes` has no other room.
-    /// Returns whether the reserve has given up the space. No checkpoint may have the reserve.
+    /// Takes space from the checkpoint reserve for a new segment, if an entry of `bytes` fits
+    /// nowhere else. Returns whether the reserve has given up the space. Must not be called while a
+    /// checkpoint is using the reserve.
     pub async fn borrow_segment(&self, bytes: usize) -> bool {
         let Some(space) = self.shared.state.borrow().space_to_borrow(bytes) else { return false };
         self.shared.reserver.lend_to_segment(space).await
@@ -433,7 +440,7 @@ impl Wal {
         self.shared.wakeups.maintenance.notify();
     }
 
-    /// Sets whether the deletion of released segments is put off. Their reuse never is.
+    /// Sets whether the deletion of released segments is postponed. They may be reused either way.
     pub fn set_keeps_released(&self, keeps: bool) {
         self.shared.keeps_released.set(keeps);
         self.shared.wakeups.maintenance.notify();
@@ -452,7 +459,8 @@ impl Wal {
         self.shared.state.borrow_mut().has_followers = has_followers;
     }
 
-    /// Retains the entries from `index` on below a checkpoint too, within the limits for backups.
+    /// Retains the entries from `index` on for a backup, even if a checkpoint covers them, within
+    /// the size limits for backups. `None` ends the retention.
     pub fn retain_for_backup(&self, index: Option<RaftIndex>) {
         if std::mem::replace(&mut self.shared.state.borrow_mut().backup_from, index) != index {
             self.shared.wakeups.maintenance.notify();
@@ -478,7 +486,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Clears the `shortened` flag once the revision fence is committed. Durable on return.
+    /// Clears the manifest's `shortened` flag. Call it once the revision fence, which jumps the
+    /// revision ahead after a loss, is committed. Durable on return.
     ///
     /// # Errors
     /// The failure that stopped the WAL.
@@ -575,8 +584,8 @@ impl Wal {
         self.shared.state.borrow().needs_checkpoint_at_startup()
     }
 
-    /// Whether only the list entries kept for recovery are left. No further segment is prepared
-    /// until a checkpoint releases some.
+    /// Whether the manifest's segment list is full, apart from the slots kept for recovery. No
+    /// further segment is prepared until a checkpoint releases some.
     #[must_use]
     pub fn is_segment_list_full(&self) -> bool {
         self.shared.state.borrow().segment_pressure() == SegmentPressure::Full
@@ -597,7 +606,8 @@ impl Wal {
     pub async fn close(&self) -> Result<(), Failure> {
         let shared = &self.shared;
         std::future::poll_fn(|context| shared.poll_drained(context)).await;
-        // If space became free now, these appends would be written during the shutdown.
+        // Drop the appends that still wait for a segment. Otherwise they would be written during
+        // the shutdown if space became free now.
         shared.state.borrow_mut().drop_pending();
         if shared.state.borrow().config.mode == Mode::NoFsync {
             flush_now(shared).await;

@@ -1,4 +1,4 @@
-//! Writes the zeros that `zeroing` asks for, beside the batches.
+//! Writes the zeros that `zeroing` asks for, concurrently with the writes of batches.
 
 use std::rc::Rc;
 
@@ -42,8 +42,9 @@ pub(super) async fn run_zeroing(shared: Rc<Shared>) {
     }
 }
 
-/// Whether the block at `offset` reads as zeros. If not, an earlier run has written that far. A
-/// read of preallocated space does not reach the device.
+/// Whether the block at `offset` reads as zeros. If not, an earlier process has written that far,
+/// and no zeros are needed. The check is cheap: a read of preallocated space does not reach the
+/// device.
 async fn is_blank(file: &File, offset: u64) -> bool {
     let (read, block) = file.read_at(AlignedBuffer::zeroed(BLOCK_BYTES), offset).await;
     read.is_ok() && *block == [0; BLOCK_BYTES]

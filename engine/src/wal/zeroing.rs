@@ -1,7 +1,7 @@
 //! Plans the zeros that go just ahead of small batches in the active segment.
 //!
-//! The first durable write to preallocated space also commits the file system's journal. One write
-//! of zeros pays that for the dozens of batches that then overwrite it.
+//! The first durable write to preallocated space also commits the file system's journal. One large
+//! write of zeros pays that cost once for the dozens of batches that then overwrite the zeros.
 //!
 //! ```text
 //! [ batches | zeros | zeros in flight | only preallocated ]
@@ -19,7 +19,8 @@ use crate::wal::segment::Segment;
 /// Decides where zeros are written.
 #[derive(Default)]
 pub(super) struct Zeroing {
-    /// By segment number, the leading bytes that need no zeros, as far as this run knows.
+    /// For each segment number, how many leading bytes this process knows to be written already, so
+    /// that they need no zeros.
     written: BTreeMap<u32, u64>,
     /// A moving average of the record bytes per batch.
     recent_batch_bytes: usize,
@@ -41,7 +42,7 @@ impl Zeroing {
         self.recent_batch_bytes = (7 * self.recent_batch_bytes + record_bytes) / 8;
     }
 
-    /// Records that another segment becomes active, and forgets those not among `numbers`.
+    /// Records that another segment becomes active, and forgets the segments not among `numbers`.
     pub fn note_rotation(&mut self, numbers: impl Iterator<Item = u32>) {
         assert!(!self.is_in_flight(), "W9: a sealed segment has no zeros in flight");
         self.written = numbers.filter_map(|number| self.written.remove_entry(&number)).collect();
@@ -57,7 +58,7 @@ impl Zeroing {
         self.in_flight.is_some_and(|start| end > start)
     }
 
-    /// Whether the recent batches were small enough for zeros to pay.
+    /// Whether the recent batches were small enough that writing zeros ahead of them pays off.
     pub fn has_small_batches(&self) -> bool {
         self.recent_batch_bytes <= WAL_SMALL_BATCH_BYTES
     }
@@ -70,7 +71,8 @@ impl Zeroing {
             .then(|| start..active.size.min(start + WAL_ZERO_AHEAD_BYTES))
     }
 
-    /// Takes the range that is `due`, and keeps batches away from it until `end`.
+    /// Returns the range that is `due` for zeros, and keeps batches away from it until `end` is
+    /// called.
     pub fn begin(&mut self, active: &Segment, offset: u64) -> Option<Range<u64>> {
         let range = self.due(active, offset)?;
         assert!(range.start >= offset, "W9: zeros begin after the last batch");

@@ -35,8 +35,8 @@ pub async fn listed_free(
     Ok(free)
 }
 
-/// Adopts the `unused` segments that are large enough, and the reserve of an earlier run. Removes
-/// unfinished files, including checkpoints, and unlisted segments.
+/// Adopts the `unused` segments that are large enough, and the checkpoint reserve of an earlier
+/// process. Removes unfinished files, including checkpoints, and unlisted segments.
 ///
 /// Returns the segments that are listed but obsolete. The caller may delete them only after writing
 /// a manifest without them; otherwise a failure of this open would break every later one.
@@ -130,7 +130,7 @@ pub async fn acquire_segment(
         Some(free) => {
             let (min_size, keep_free) =
                 (state.new_segment_bytes_min(), state.bytes_owed_to_reserve());
-            // Check whether the next run would find neither a free segment nor space for one.
+            // Check whether the next start would find neither a free segment nor space for one.
             state.started_low_on_space = state.free.is_empty() && !state.sealed.is_empty() && {
                 let fitting =
                     largest_size_leaving(io, directory, min_size, min_size, keep_free).await;
@@ -150,7 +150,8 @@ pub async fn acquire_segment(
     Ok(Segment::new_generation(io, free, file, path))
 }
 
-/// Creates a segment. On a full disk it takes the space from the reserve or the headroom.
+/// Creates a segment. On a full disk it takes the space from the checkpoint reserve or, if that is
+/// on another file system, from the headroom file.
 pub async fn create_segment(
     context: &Context<'_>,
     state: &mut WalState,
@@ -160,7 +161,8 @@ pub async fn create_segment(
     state.next_number += 1;
     let path = directory.join(file_name(number));
     let (preferred, min_size) = (state.next_segment_bytes(), state.new_segment_bytes_min());
-    // Leave space for the next checkpoint if possible; on a full disk it will get no more.
+    // Leave space for the next checkpoint if possible; on a full disk that checkpoint will get no
+    // other space.
     let keep_free = state.bytes_owed_to_reserve();
     let fitting = largest_size_leaving(io, directory, preferred, min_size, keep_free).await;
     let (size, _) = fitting.map_err(io_error(directory))?;

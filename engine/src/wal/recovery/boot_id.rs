@@ -12,7 +12,7 @@ use crate::wal::types::OpenError;
 
 const BOOT_ID_FILE: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The boot id, combined with the mount of the file system that holds `directory`.
+/// The kernel's boot id, combined with the id of the mount that holds `directory`.
 pub async fn boot_id(io: &Io, directory: &Path) -> Result<[u8; 16], OpenError> {
     let file_system = io.disk().file_system(directory).await.map_err(io_error(directory))?;
     let kernel = u128::from_be_bytes(kernel_boot_id(io).await?);

@@ -28,7 +28,8 @@ use crate::wal::recovery::scan::{Scan, Walk};
 use crate::wal::segment::is_segment;
 use crate::wal::types::OpenError;
 
-/// WP1.
+/// Whether direct reads confirm the segments that were read through the page cache (WP1): the chain
+/// continues into a segment that was read directly, and the watermark covers every cached batch.
 pub fn is_confirmed(scans: &[Scan], walk: &Walk) -> bool {
     let cached_count = scans.iter().take_while(|scan| scan.is_cached).count();
     let mut cached_headers = scans[..cached_count].iter().flat_map(Scan::headers);
@@ -41,8 +42,8 @@ pub fn is_confirmed(scans: &[Scan], walk: &Walk) -> bool {
 /// Evicts the segments and checkpoints in `directory` from the page cache (WP3).
 ///
 /// # Errors
-/// The first sync that failed. Linux reports a failed writeback only once, and without the pages a
-/// lost tail would look like the end of the log.
+/// The first sync that failed. It must be reported: Linux reports a failed writeback only once, and
+/// once the pages are evicted, a lost tail would look like the end of the log.
 pub async fn distrust(io: &Io, directory: &Path) -> Result<(), OpenError> {
     let mut result = Ok(());
     let names = io.disk().read_dir(directory).await.unwrap_or_default();
@@ -50,7 +51,7 @@ pub async fn distrust(io: &Io, directory: &Path) -> Result<(), OpenError> {
         let path = directory.join(name);
         let opened = io.disk().open(&path, OpenFlags::READ_DIRECT).await;
         if let Some(file) = opened.ok().filter(File::is_direct) {
-            // A restored file may have dirty pages, which cannot be evicted.
+            // Sync first: a restored file may have dirty pages, which cannot be evicted.
             result = result.and(file.sync().await.map_err(io_error(&path)));
             file.evict().await;
         }

@@ -17,12 +17,12 @@ pub struct Context<'a> {
     pub is_read_only: bool,
     /// The segments before the last one in use are read through the page cache (W8).
     pub reads_cache: bool,
-    /// Takes the batches as they are scanned.
+    /// Receives the batches as they are scanned, and passes their committed entries to the caller.
     pub feed: Option<&'a Feed>,
 }
 
 impl<'a> Context<'a> {
-    /// For steps that change no file and lock no segment.
+    /// A read-only context, for steps that change no file and lock no segment.
     pub fn reading(io: &'a Io, directory: &'a Path, config: &'a WalConfig) -> Context<'a> {
         let checkpoint_directory = config.checkpoint_directory(directory);
         Context {
@@ -44,6 +44,6 @@ pub enum LossPolicy<'a> {
     Refuse,
     /// Truncate the WAL there and set the manifest's `shortened` flag.
     Accept(&'a RepairHints<'a>),
-    /// Read on as `Accept` does, but change no file.
+    /// Continue past the damage as `Accept` does, but change no file.
     Preview,
 }

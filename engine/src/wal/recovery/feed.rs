@@ -1,11 +1,11 @@
 //! Passes committed entries from the scan to the caller, so that a start reads them only once.
 //!
 //! - WF1 An entry is passed on only after a batch of the same checksum chain has recorded it as
-//!   committed, and only if it is the next one.
+//!   committed, and only in index order without gaps.
 //! - WF2 The feed decides nothing about the log. What the caller has made of the entries counts
 //!   only if the WAL has opened, which makes them durable, and if `is_confirmed`.
-//! - WF3 The feed may stop at any entry, and does when too many wait for their commit. The caller
-//!   gets the rest from `reread`.
+//! - WF3 The feed may stop at any entry, and does stop when too many entries wait to be seen
+//!   committed. The caller gets the rest from `reread`.
 //!
 //! `wal/tests/feed.rs` tests all three.
 
@@ -22,7 +22,8 @@ use crate::wal::recovery::replay::Content;
 use crate::wal::recovery::scan::{Scan, Walk};
 use crate::wal::types::{Entry, Mode};
 
-/// The committed entries of a WAL that is being opened. The scan waits for their consumer.
+/// A queue of the committed entries of a WAL that is being opened. The scan waits until the
+/// consumer has taken them.
 #[derive(Default)]
 pub struct Feed {
     queue: RefCell<Queue>,
@@ -36,9 +37,11 @@ struct Queue {
     entries: VecDeque<Entry>,
     bytes: u64,
     bytes_max: u64,
-    /// The entries up to this one may be taken, or are not wanted.
+    /// The entries up to this index are committed and may be taken, or the consumer has applied
+    /// them already.
     commit: RaftIndex,
-    /// The term of that entry, and the batch that committed it. `None` until one does.
+    /// The term of the entry at `commit`, and the batch that recorded it as committed. `None` until
+    /// a batch commits an entry.
     proof: Option<(Term, Link)>,
     /// The last batch of the chain.
     end: Option<Link>,
@@ -54,14 +57,16 @@ struct Queue {
 type Link = (u64, u64);
 
 impl Feed {
-    /// A feed of the entries above `applied`, of which `bytes_max` may wait for their commit.
+    /// A feed of the entries above `applied`. It holds at most `bytes_max` of entries that are not
+    /// yet known to be committed.
     #[must_use]
     pub fn new(applied: RaftIndex, bytes_max: u64) -> Feed {
         let queue = Queue { commit: applied, bytes_max, ..Queue::default() };
         Feed { queue: RefCell::new(queue), ..Feed::default() }
     }
 
-    /// The next entries, in index order and about one read of them; `None` after `stop`.
+    /// The next committed entries in index order, about `WAL_READ_BYTES` of them; `None` after
+    /// `stop`.
     pub async fn next(&self) -> Option<Vec<Entry>> {
         while !self.is_stopped() {
             let entries = self.queue.borrow_mut().take();
@@ -100,7 +105,8 @@ impl Feed {
         self.queue.borrow().is_stopped
     }
 
-    /// After a crash, the active and the prepared segment may be full of unrecorded batches.
+    /// Estimates the highest sequence number in the WAL, for `growth_bytes`. After a crash, the
+    /// active and the prepared segment may be full of batches that the manifest does not know.
     pub(super) fn begin(&self, manifest: &Manifest) {
         let size = if manifest.mode == Mode::Safe { batch_size } else { packed_size };
         let per_block = (batch_size(0) / size(ENTRY_OVERHEAD_BYTES)) as u64;
@@ -124,7 +130,8 @@ impl Feed {
         }
     }
 
-    /// Compares what was passed on with the result of the whole scan.
+    /// Checks the entries that were passed on against the result of the whole scan, and records the
+    /// answer for `is_confirmed`.
     pub(in crate::wal) fn confirm(&self, scans: &[Scan], walk: &Walk, content: &Content) {
         let mut queue = self.queue.borrow_mut();
         let (commit, Some((term, link))) = (queue.commit, queue.proof) else { return };
@@ -139,7 +146,8 @@ impl Feed {
 
 impl Queue {
     fn push(&mut self, Decoded { header, chain, records, .. }: Decoded) {
-        // Intact batches can follow a torn one. The next segment continues before it.
+        // Skip a batch that does not continue the chain. Intact batches can follow a torn one, and
+        // the next segment then continues from before the torn one.
         let follows = |(last, chain)| (header.sequence, header.chain) == (last + 1, chain);
         if self.is_stopped || !self.end.is_none_or(follows) {
             return;

@@ -1,4 +1,5 @@
-//! Allocates the segments of earlier runs again, because a copy may have made them sparse (W2).
+//! Allocates the disk space of existing segments again, because a copy may have made them sparse
+//! (W2).
 //!
 //! A write into a hole can meet ENOSPC, which stops the WAL. A segment whose holes cannot be
 //! allocated is therefore replaced, and is written to only if the start would otherwise fail.
@@ -46,7 +47,8 @@ pub async fn allocate_holes(context: &Context<'_>, state: &mut WalState) -> Vec<
 async fn allocate(io: &Io, path: &Path, file: Option<File>, size: u64, keep_free: u64) -> bool {
     let disk = io.disk();
     let missing = size.saturating_sub(disk.allocated_bytes(path).await.unwrap_or(size));
-    // An allocation that fails halfway keeps what it got, and the start may need that space.
+    // Do not even try if the space cannot suffice. An allocation that fails halfway keeps what it
+    // got, and the start may need that space.
     if missing > 0 && disk.free_bytes(path).await.is_ok_and(|free| free < missing + keep_free) {
         return false;
     }

@@ -5,10 +5,11 @@
 //! - `cached` checks that direct reads confirm what came from the page cache.
 //! - `unlisted` checks that no other segment continues it.
 //! - `replay` turns the batches into the log's outline, hard state and a checkpoint record.
-//! - `resume` prepares for appends, with a segment from `allocate`; `holes` undoes a sparse copy.
+//! - `resume` prepares for appends, with a segment from `allocate`; `holes` allocates the segments
+//!   again if a copy has made them sparse.
 //!
-//! None of them keeps the data of entries. `feed` passes the committed ones on during the scan, and
-//! `reread` reads the others that are needed.
+//! None of these steps keeps the data of entries. `feed` passes the committed entries to the caller
+//! during the scan, and `reread` later reads any others that are needed.
 //!
 //! See `docs/decisions/recovery.md`.
 

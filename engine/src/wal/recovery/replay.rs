@@ -82,8 +82,8 @@ impl Content {
         Ok(())
     }
 
-    /// Adds a loaded entry, replacing all entries at its index and above. The error is the pair of
-    /// expected and found for a corruption report.
+    /// Adds a loaded entry, replacing all entries at its index and above. Fails if the entry does
+    /// not continue the log, with the "expected" and "found" texts for a corruption report.
     pub fn push_entry(&mut self, entry: &Entry) -> Result<(), (String, String)> {
         self.entries.truncate(self.entries.partition_point(|kept| kept.index < entry.index));
         self.log.push(entry.run(), Extent::default())?;
@@ -106,7 +106,8 @@ impl Content {
         Ok(())
     }
 
-    /// Sets the checkpoint. Drops all entries if it is past the last one or conflicts in its term.
+    /// Sets the checkpoint. Drops all entries if the checkpoint is past the last of them, or if its
+    /// term conflicts with theirs.
     fn set_checkpoint(&mut self, checkpoint: &Checkpoint) -> Result<(), (String, String)> {
         let name = &checkpoint.file;
         let is_file = !name.contains(['/', '\0']) && !["", ".", ".."].contains(&name.as_str());

@@ -21,7 +21,7 @@ use crate::wal::types::{Entry, OpenError};
 
 type Read = Pin<Box<dyn Future<Output = (std::io::Result<usize>, AlignedBuffer)>>>;
 
-/// A run, where it is, and the bytes found there.
+/// A run of entries, its location in the WAL, and the bytes that were read there.
 type Job = (Run, Extent, AlignedBuffer);
 
 /// The job, and its prepared entries or the offset and description of the damage.
@@ -68,7 +68,7 @@ impl<'a, T: Send + 'static> Rereader<'a, T> {
     /// The next entries, in index order; `None` after the last.
     ///
     /// # Errors
-    /// `Io`; `Corrupt` if the disk returns other bytes than it did to the scan.
+    /// `Io`; `Corrupt` if the disk now returns different bytes than it did during the scan.
     pub async fn next(&mut self) -> Result<Option<Vec<T>>, OpenError> {
         loop {
             self.start_reads()?;

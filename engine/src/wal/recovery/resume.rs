@@ -89,8 +89,9 @@ pub async fn resume(
     Ok(())
 }
 
-/// Finds room for the first appends, as far as the disk allows. A segment of `sparse` is the last
-/// resort; it then becomes the active one at once, so that no unused segment is ever sparse.
+/// Finds room for the first appends, as far as the disk allows. The segments in `sparse` still have
+/// holes, and are the last resort. If one is taken, it becomes the active segment at once, so that
+/// no unused segment is ever sparse.
 async fn ensure_room(context: &Context<'_>, state: &mut WalState, sparse: &mut Vec<FreeSegment>) {
     let lacks_room = match state.active {
         Some(_) => !state.has_capacity(0, BLOCK_BYTES, WAL_TAIL_RESERVE_BYTES),

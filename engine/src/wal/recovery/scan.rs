@@ -25,7 +25,8 @@ pub struct Scan {
     /// The open, locked file; `None` when it is missing and loss is accepted.
     pub file: Option<File>,
     pub contents: SegmentContents,
-    /// A later segment's start voids some batches at the end of this one.
+    /// Some batches at the end of this segment were dropped, because a later segment continues the
+    /// log from before them.
     pub truncated: bool,
     /// `contents` came through the page cache, although `file` is direct.
     pub is_cached: bool,
@@ -38,7 +39,8 @@ pub struct Walk {
     pub accepted: Vec<usize>,
     /// Sequence number and chain value of the last batch in the chain.
     pub end: Option<(u64, u64)>,
-    /// The highest watermark in the manifest or in any batch header that is not void.
+    /// The highest watermark in the manifest or in any batch header, apart from the batches that an
+    /// earlier recovery cut off.
     pub watermark: u64,
     /// Where the chain ends and why. Reported as corruption if that is too early.
     pub stop: Corruption,
@@ -190,7 +192,8 @@ pub(super) async fn complete_read(
     Ok(buffer)
 }
 
-/// Follows the checksum chain through the segments, after dropping void batches from `scans`.
+/// Follows the checksum chain through the segments. First drops from `scans` the batches that an
+/// earlier recovery cut off.
 pub fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
     drop_truncated_batches(scans);
     let watermark = scans.iter().flat_map(Scan::headers).map(|header| header.watermark);

@@ -30,7 +30,8 @@ pub struct SegmentContents {
     /// The first entry that the validator rejected: its batch's offset, and the reason. Replay
     /// never gets past it.
     pub rejected: Option<(u64, String)>,
-    /// The highest sequence number among the batches of other generations.
+    /// The highest sequence number among the batches left over from other generations (uses) of
+    /// this segment file.
     pub other_sequence: Option<u64>,
 }
 
@@ -47,7 +48,7 @@ pub struct Outline {
     pub entries: Box<[Entry]>,
 }
 
-/// A run of entry records, or another record.
+/// A piece of a batch's outline: consecutive entries of one term and kind, or one other record.
 #[derive(Debug)]
 pub enum Part {
     Entries(Run),
@@ -181,7 +182,8 @@ impl Search {
         }
     }
 
-    /// Consumes the next whole blocks. Returns the wanted batches, up to the first rejected entry.
+    /// Searches the next chunk, which consists of whole blocks. If the chunk `wants_batches`,
+    /// returns its intact batches, up to the first entry that the validator rejects.
     ///
     /// # Errors
     /// `Version` for a batch of a later release, which must never be taken for a torn write.
@@ -221,7 +223,8 @@ impl Search {
         Ok(batches)
     }
 
-    /// Classifies the data at `offset`. It is at `start` in `buffer`, which ends with a block.
+    /// Classifies the data at `self.offset`, which is at `start` in `buffer`. The buffer ends at a
+    /// block boundary.
     fn probe(&mut self, buffer: &Bytes, start: usize, copies: bool) -> Result<Probe, OpenError> {
         let bytes = &buffer[start..];
         let none = |bad, header, skip| Ok(Probe::Gap { bad, header, skip });

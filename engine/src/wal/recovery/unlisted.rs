@@ -11,9 +11,10 @@ use crate::wal::recovery::scan::Walk;
 use crate::wal::segment::number_of;
 use crate::wal::types::OpenError;
 
-/// Fails if such a segment continues the log after its end. A segment is listed before it is
-/// written, so an old copy was laid over the directory, and the segment has later writes. Only an
-/// interrupted repair leaves one too, and it has recorded the loss before.
+/// Fails if a segment that is not in use continues the log after its end. A segment is listed in
+/// the manifest before it is written, so this means that an old copy was laid over the directory,
+/// and that the segment has later writes. The only other cause is an interrupted repair, which has
+/// recorded the loss beforehand.
 pub async fn refuse_later_segments(
     context: &Context<'_>,
     manifest: &Manifest,
@@ -30,7 +31,8 @@ pub async fn refuse_later_segments(
     let mut names = disk.read_dir(context.directory).await.map_err(io_error(context.directory))?;
     names.retain(|name| number_of(name).is_some_and(|number| !is_in_use(number)));
     for path in names.iter().map(|name| context.directory.join(name)) {
-        // A killed process may still be deleting it, and what cannot be read holds no write.
+        // Skip a file that cannot be read. A killed process may still be deleting it, and it has no
+        // write that could be recovered.
         let Ok(file) = disk.open(&path, OpenFlags::READ_DIRECT).await else { continue };
         let (count, block) = file.read_at(AlignedBuffer::zeroed(BLOCK_BYTES), 0).await;
         let first =

@@ -10,15 +10,15 @@
 //! ```
 //!
 //! A disk that loses writes leaves the same bytes. Hence:
-//! - WC1 Only a copy is cut back unasked: its manifest is not the file that the writer had open,
-//!   and records no clean shutdown (`is_copy`).
-//! - WC2 It must have no fault that copying does not explain, and all that was acknowledged before
-//!   the copying began (`Chain::is_complete`).
+//! - WC1 Only a copy is truncated without `--accept-loss`. A WAL is a copy if its manifest is not
+//!   the same file that the writer had open, and records no clean shutdown (`is_copy`).
+//! - WC2 The copy must have no fault that copying does not explain, and must hold all that was
+//!   acknowledged before the copying began (`Chain::is_complete`).
 //! - WC3 The loss is recorded, and the segments that are left out stay, as `*.cut`.
-//! - WC4 The files must show that they are of different moments (`Chain::is_proven`). A manifest
-//!   that is ahead of the last batch does. To give up intact segments after a gap, the file times
-//!   must show that the one before was written to after it was copied. A missing file proves
-//!   nothing.
+//! - WC4 The files must prove that they were copied at different moments (`Chain::is_proven`). A
+//!   manifest that is ahead of the last batch proves it. To give up intact segments after a gap,
+//!   the file times must show that the segment before the gap was still written to after it was
+//!   copied. A missing file proves nothing.
 //!
 //! `replica/tests/copies.rs` tests all four.
 
@@ -46,9 +46,11 @@ pub struct Chain {
     /// The segments after a gap.
     pub later: Vec<SegmentEntry>,
     pub last_index: u64,
-    /// WC2.
+    /// Copying explains every fault, and nothing is missing that was acknowledged before the
+    /// copying began (WC2).
     pub is_complete: bool,
-    /// WC4.
+    /// The files prove that they were copied at different moments, which rules out a disk that lost
+    /// writes (WC4).
     pub is_proven: bool,
 }
 
@@ -60,7 +62,8 @@ struct Found<'a> {
     scans: Vec<Scan>,
 }
 
-/// WC1.
+/// Whether the WAL is a copy of a running one (WC1): `manifest` records no clean shutdown, and its
+/// file is not the one that the writer had open.
 pub async fn is_copy(io: &Io, directory: &Path, manifest: &Manifest) -> Result<bool, OpenError> {
     if manifest.clean_shutdown || manifest.file_id == 0 {
         return Ok(false);
@@ -68,13 +71,14 @@ pub async fn is_copy(io: &Io, directory: &Path, manifest: &Manifest) -> Result<b
     Ok(file_id(io, &directory.join(MANIFEST_FILE)).await? != manifest.file_id)
 }
 
-/// `Disk::file_id`, in the size that the manifest has room for.
+/// `Disk::file_id`, hashed to the 32 bits that the manifest has room for.
 pub async fn file_id(io: &Io, path: &Path) -> Result<u32, OpenError> {
     Ok(crc32fast::hash(&io.disk().file_id(path).await.map_err(io_error(path))?.to_le_bytes()))
 }
 
-/// Whether the segment before `next` is older than its last write, whose time `next` records.
-/// `next` must not be older too, or else the file times mean nothing.
+/// Whether the segment before `next` was copied before the writer had finished it: its file time is
+/// earlier than its last write, whose time `next` records. The file time of `next` must not be
+/// earlier too, or else the file times mean nothing.
 async fn was_overtaken(context: &Context<'_>, next: &Scan) -> Option<bool> {
     let (_, batch) = next.contents.batches.first()?;
     let previous = u32::try_from(batch.start()?.previous).ok()?;
@@ -83,8 +87,8 @@ async fn was_overtaken(context: &Context<'_>, next: &Scan) -> Option<bool> {
     Some(is_early && !is_older(context, &file_name(next.entry.number), time).await?)
 }
 
-/// Whether the file was last modified before `time`, however its time was rounded: tar keeps whole
-/// seconds, and FAT even ones. `None` if it has no time.
+/// Whether the file was last modified before `time`, allowing for rounding: tar keeps whole
+/// seconds, and FAT only even seconds. `None` if the file's time cannot be read.
 async fn is_older(context: &Context<'_>, name: &str, time: WallTime) -> Option<bool> {
     let modified = context.io.disk().modified(&context.directory.join(name)).await.ok()?;
     let modified = Duration::from_nanos(modified.0);
@@ -93,7 +97,8 @@ async fn is_older(context: &Context<'_>, name: &str, time: WallTime) -> Option<b
     Some(latest < Duration::from_nanos(time.0))
 }
 
-/// `None` if no segment continues the newest checkpoint, or begins the log.
+/// Finds the chain of segments to keep, and judges whether it is a complete copy. `None` if no
+/// segment continues the newest checkpoint or begins the log.
 pub async fn find_chain(
     context: &Context<'_>,
     manifest: &Manifest,
@@ -138,8 +143,9 @@ pub(super) async fn keep(context: &Context<'_>, later: &[SegmentEntry]) -> Resul
     disk.sync_dir(directory).await.map_err(io_error(directory))
 }
 
-/// The generations in `files` that belong to the log, oldest first. An unlisted one of an earlier
-/// run may have been abandoned, so it counts only if its successor names it.
+/// The segments in `files` that belong to the log, oldest first, each with the salt found in its
+/// file. An unlisted segment of another epoch may have been abandoned, so it counts only if its
+/// successor's start record names it.
 fn written(files: &[SegmentFile], manifest: &Manifest) -> Vec<SegmentEntry> {
     let mut begun: Vec<_> = files.iter().filter_map(|it| Some((it, it.first.as_ref()?))).collect();
     begun.sort_by_key(|(_, first)| first.write_order());
@@ -158,8 +164,8 @@ fn written(files: &[SegmentFile], manifest: &Manifest) -> Vec<SegmentEntry> {
 }
 
 impl Found<'_> {
-    /// The positions in `scans` and the last index of the last chain that has the entry after
-    /// `covered`, or ends before it.
+    /// Finds the last unbroken chain of segments that has the entry after the checkpoint index
+    /// `covered`, or ends before that entry. Returns its range in `scans` and its last Raft index.
     fn last_chain(&mut self, covered: u64) -> Option<(Range<usize>, u64)> {
         let (mut from, mut last) = (0, None);
         while from < self.scans.len() {
@@ -188,7 +194,8 @@ impl Found<'_> {
         self.manifest.segments.iter().filter(|entry| entry.salt != 0)
     }
 
-    /// The listed segments whose files lack the start batch of the listed generation, or a later.
+    /// The listed segments whose files have no start batch yet, neither of the listed generation
+    /// nor of a later one.
     fn not_begun(&self) -> Vec<SegmentEntry> {
         let is_begun = |it: &SegmentEntry| self.scans.iter().any(|scan| scan.entry == *it);
         let is_waiting = |it: &&SegmentEntry| {
@@ -197,7 +204,7 @@ impl Found<'_> {
         self.listed().filter(is_waiting).copied().collect()
     }
 
-    /// Whether the file has a generation that began after the manifest was written.
+    /// Whether the segment's file was recycled for a new generation after the manifest was written.
     fn is_reused(&self, entry: &SegmentEntry) -> bool {
         let first = self.file(entry.number).and_then(|file| file.first.as_ref());
         first.is_some_and(|FirstBatch { header, .. }| {
@@ -218,8 +225,9 @@ impl Found<'_> {
             && self.scans.iter().flat_map(Scan::headers).all(|header| header.sequence < *watermark)
     }
 
-    /// Whether the files were never like this at once: the writer lists a segment before it begins
-    /// it, and finishes a checkpoint before it records it. `names` are those beside checkpoints.
+    /// Whether the files are in a combination that never exists at one moment, and so were copied
+    /// at different times. The writer lists a segment before it writes to it, and finishes a
+    /// checkpoint file before it records it. `names` are the files in the checkpoint directory.
     fn has_two_moments(&self, names: &[String]) -> bool {
         let is_too_new = |scan: &Scan| {
             !self.listed().any(|entry| *entry == scan.entry)
@@ -244,8 +252,8 @@ impl Found<'_> {
             Some(file) => file.blocks == entry.blocks,
             None => entry.number > newest,
         };
-        // Files that are newer still were there before the copy was laid over them, unless an
-        // interrupted repair has shortened the list.
+        // A few segments may be newer than all listed ones. More of them mean that the copy was
+        // laid over a newer directory, unless an interrupted repair has shortened the list.
         let newest_listed = manifest.segments.iter().map(|entry| entry.number).max().unwrap_or(0);
         let mut firsts = self.files.iter().filter_map(|file| file.first.as_ref());
         (self.is_resumed() || newest.saturating_sub(newest_listed) as usize <= WAL_SEGMENTS_SPARE)
@@ -256,8 +264,9 @@ impl Found<'_> {
             && ends_at_the_writer(last)
     }
 
-    /// Whether the chain ends at a moment of the copying. Otherwise its last segment was full
-    /// before, and the next one was gone when its turn came.
+    /// Whether the `kept` chain reaches into the time of the copying, and so has all that was
+    /// acknowledged before. If not, its last segment had been full earlier, and the next one was
+    /// already gone when the copying got to it.
     fn reaches_the_copying(&self, kept: &Range<usize>, covered: u64) -> bool {
         let (last, later) = (&self.scans[kept.end - 1], &self.scans[kept.end..]);
         if self.listed().any(|entry| *entry == last.entry) {
@@ -279,7 +288,8 @@ impl Found<'_> {
     }
 }
 
-/// Whether the segment has only intact batches, and after them what the file held before.
+/// Whether the segment looks as if it was copied while it was being written: it has only intact
+/// batches, and after them whatever the file held before.
 fn ends_at_the_writer(scan: &Scan) -> bool {
     let (contents, end) = (&scan.contents, scan.size_of(scan.contents.batches.len()));
     let sequences = || scan.headers().map(|header| header.sequence);

@@ -59,8 +59,9 @@ pub async fn write_rebuilt_manifest(
     Ok((manifest_file, manifest))
 }
 
-/// `manifest` for a log that went on for an unknown time. No chain reaches its watermark, so that
-/// only a finished repair opens, and its ceiling is above all that the lost part can have issued.
+/// Adapts `manifest` to a log whose end is lost and of unknown length. It gets a watermark that no
+/// chain reaches, so that the WAL opens only once the repair has finished, and a revision ceiling
+/// above any revision that the lost part can have issued.
 fn without_end(manifest: Manifest, hints: &RepairHints<'_>) -> Manifest {
     let reached = manifest.revision_ceiling.max(hints.revision).0;
     let ceiling = reached.saturating_add(REVISIONS_UNKNOWN_MAX).min(COUNTER_MAX.cast_signed());
@@ -68,8 +69,8 @@ fn without_end(manifest: Manifest, hints: &RepairHints<'_>) -> Manifest {
     Manifest { watermark: COUNTER_MAX, shortened: true, revision_ceiling, ..manifest }
 }
 
-/// The manifest to repair from, if `manifest` is of another time than the segments or the newest
-/// checkpoint, and the segments that it leaves out after a gap. Changes no file.
+/// If `manifest` is older or newer than the segments or the newest checkpoint, returns a corrected
+/// manifest to repair from, and the segments after a gap that it leaves out. Changes no file.
 ///
 /// # Errors
 /// `Corrupt` for an unreadable block, `Io`.
@@ -115,7 +116,7 @@ pub async fn scan_salvaged(
     let mut later = Vec::new();
     match reconcile(context, manifest, &state.config, hints).await {
         Ok(Some(reconciled)) => (*manifest, later) = reconciled,
-        // The scan below gets past an unreadable block.
+        // Ignore an unreadable block here: the scan below gets past it.
         Ok(None) | Err(OpenError::Corrupt(_)) => {}
         Err(OpenError::Io { source, .. }) if is_media_error(&source) => {}
         Err(error) => return Err(error),

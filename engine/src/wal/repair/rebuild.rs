@@ -62,8 +62,8 @@ impl FirstBatch {
     }
 }
 
-/// Builds a manifest for the segments in `directory`. Without any intact batch, it is that of a new
-/// WAL, which the salvage begins at the checkpoint.
+/// Builds a manifest for the segments in `directory`. If no batch is intact, the result is the
+/// manifest of a new WAL, which `salvage` then starts from the checkpoint.
 ///
 /// # Errors
 /// `Corrupt` if neither a batch nor a checkpoint is intact or the member cannot be identified,

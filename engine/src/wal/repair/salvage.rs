@@ -28,8 +28,9 @@ use crate::wal::segment::{number_of, segment_bytes_for};
 use crate::wal::state::{Constants, WalState};
 use crate::wal::types::{Batch, Checkpoint, HardState, OpenError, RepairHints, WalConfig};
 
-/// Rewrites the entries in `scans` if that recovers more than the checksum chain does. In that
-/// case, empties `scans` and returns the manifest that switches to the new segments.
+/// Rewrites the entries in `scans` to new segments, if that recovers more entries than following
+/// the checksum chain does. In that case, empties `scans` and returns the manifest that switches to
+/// the new segments.
 ///
 /// # Errors
 /// `Io`, `TooManySegments`. The existing WAL is unchanged.

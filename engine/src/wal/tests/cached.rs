@@ -41,12 +41,14 @@ fn killed_at_a_new_segment() -> (u64, Rig) {
     let slots = slots.chunks(BLOCK_BYTES).filter_map(|slot| Manifest::decode(slot).ok()?.ok());
     let manifest = slots.max_by_key(|manifest| manifest.serial).expect("it is intact");
     assert_eq!(manifest.segments.len() - manifest.unused_count as usize, 2);
-    // The start batch has sequence number 1, so the last batch of the first segment has `count`.
+    // Check that the watermark does not cover the last batch of the first segment. Its sequence
+    // number is `count`, because the start batch has number 1.
     assert!(manifest.watermark < count, "{manifest:?}");
     (count, rig)
 }
 
-/// Opens the WAL, which must meet stale pages. Returns the number of its entries.
+/// Opens the WAL, asserts that it read stale cached pages, and returns the number of recovered
+/// entries.
 fn recovered_count(rig: &mut Rig) -> u64 {
     let recovered = rig.run_and_kill(|io| async move {
         open_or_create(&io, tiny(Mode::Safe)).await.expect("it opens").1.entries.len()
@@ -66,8 +68,9 @@ fn a_cached_batch_above_the_watermark_does_not_count() {
     assert_eq!(recovered_count(&mut rig), count - 2);
 }
 
-/// WP1: the first write to the second segment is lost, so the log ends in the first one. Its pages
-/// lack its last batch, which was acknowledged.
+/// WP1: the first write to the second segment is lost, so the log ends in the first one. The cached
+/// pages of the first segment lack its last batch, which was acknowledged. Recovery must still find
+/// that batch on the disk.
 #[test]
 fn a_cached_segment_never_ends_the_log() {
     let (count, mut rig) = killed_at_a_new_segment();
@@ -85,7 +88,8 @@ fn a_cached_segment_never_ends_the_log() {
     assert_eq!(recovered_count(&mut rig), count - 1);
 }
 
-/// WP3: the first sync of an open that doubts the cache is the one before the eviction.
+/// WP3: an open that distrusts the page cache syncs each file before it evicts its pages. That is
+/// the open's first sync, and if it fails, the open must fail.
 #[test]
 fn a_failed_sync_before_an_eviction_fails_the_open() {
     let mut rig = written(2);

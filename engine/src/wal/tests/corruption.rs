@@ -410,7 +410,8 @@ fn losing_the_only_checkpoint_record_is_unrecoverable() {
     assert!(rig.world.damage(rig.machine, &path, checkpoint_record + 140, Damage::FlipBit(3)));
     assert_eq!(expect_corruption(&mut rig).offset, checkpoint_record);
     let accepted = rig.run_and_kill(|io| async move {
-        // Until it is reused, a repair could read the first entries from this free segment.
+        // Remove the released first segment. Until it is reused, a repair could still read the
+        // first entries from it.
         remove_if_exists(&io, &directory().join("00000001.wal")).await.expect("a healthy disk");
         Wal::accept_loss(&io, &directory(), tiny(Mode::Safe), &NO_CHECKPOINT).await.err()
     });
@@ -461,7 +462,8 @@ fn an_accepted_loss_above_the_watermark_is_reported() {
     });
 }
 
-/// An old copy is laid over the directory. The segments that it lacks hold the later writes.
+/// An old copy is laid over the directory. The segments that the copy lacks hold the later writes,
+/// so the open must fail and leave them in place.
 #[test]
 fn segments_after_an_old_copy_are_not_deleted() {
     let mut rig = rig_with_wal(true);

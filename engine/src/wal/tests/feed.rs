@@ -18,11 +18,13 @@ fn config() -> WalConfig {
     WalConfig { segment_bytes_first: 64 * 1024, segment_bytes_max: 64 * 1024, ..tiny(Mode::Safe) }
 }
 
-/// A run that is killed after these batches. Those of one step are in flight together.
+/// Runs a process that writes these batches and is then killed. The batches of one step are in
+/// flight together.
 fn write(rig: &mut Rig, steps: &'static [&[Append]]) {
     let run = rig.run_and_kill(|io| async move {
         let (wal, _) = open_or_create(&io, config()).await.expect("it opens");
-        // The manifest's watermark stays as it is once the spare segments exist.
+        // Wait for the spare segments to be created. After that, the manifest's watermark stays as
+        // it is.
         io.sleep(std::time::Duration::from_millis(200)).await;
         for step in steps {
             let tickets = step.iter().map(|&(index, term, commit)| {
@@ -35,7 +37,8 @@ fn write(rig: &mut Rig, steps: &'static [&[Append]]) {
     run.expect("no crash");
 }
 
-/// The index and term of what an open passes on, and whether it confirms that.
+/// Opens the WAL with a feed. Returns the index and term of each entry that the feed passed on, and
+/// whether the open confirmed them.
 fn fed(rig: &mut Rig, applied: u64, bytes_max: u64) -> (Vec<(u64, u64)>, bool) {
     let run = rig.run_and_kill(|io| async move {
         let feed = Rc::new(Feed::new(RaftIndex(applied), bytes_max));
@@ -60,7 +63,8 @@ fn lose_batch(rig: &mut Rig, block: usize) {
     assert!(rig.world.damage(rig.machine, &path, offset, Damage::ZeroBlock));
 }
 
-/// WF1.
+/// WF1: the feed passes on only committed entries above the applied index, and none that a later
+/// term has replaced.
 #[test]
 fn applied_replaced_and_uncommitted_entries_are_left_out() {
     let mut rig = Rig::new(1);
@@ -70,7 +74,7 @@ fn applied_replaced_and_uncommitted_entries_are_left_out() {
     assert_eq!(fed(&mut rig, 3, u64::MAX), (vec![], true));
 }
 
-/// WF1: the batch of entry 3 is intact, but follows a lost one.
+/// WF1: the batch of entry 3 is intact, but follows a lost one, so the feed must skip it.
 #[test]
 fn a_torn_tail_is_passed_over() {
     let mut rig = Rig::new(2);
@@ -80,7 +84,8 @@ fn a_torn_tail_is_passed_over() {
     assert_eq!(fed(&mut rig, 0, u64::MAX), (vec![(1, 1), (2, 2)], true));
 }
 
-/// WF2: a batch appears after a recovery has ended the segment before it.
+/// WF2: a lost batch reappears after a recovery has already continued the log without it. The feed
+/// passes its entry on, but must not be confirmed.
 #[test]
 fn a_void_batch_is_not_confirmed() {
     let mut rig = Rig::new(3);
@@ -92,7 +97,7 @@ fn a_void_batch_is_not_confirmed() {
     assert_eq!(fed(&mut rig, 0, u64::MAX), (vec![(1, 1), (2, 1)], false));
 }
 
-/// WF3.
+/// WF3: the feed stops when the entries that are not yet known to be committed exceed its limit.
 #[test]
 fn too_many_uncommitted_entries_stop_the_feed() {
     let mut rig = Rig::new(4);

@@ -11,7 +11,8 @@ use crate::types::RaftIndex;
 use crate::wal::manifest::MANIFEST_FILE;
 use crate::wal::{BLOCK_BYTES, Mode, Wal, WalConfig, preview};
 
-/// Flushes only when a test waits for it.
+/// A `NoFsync` configuration whose flush interval is so long that it flushes only when a test waits
+/// for it.
 fn lazy() -> WalConfig {
     WalConfig { flush_interval: Duration::from_secs(10), ..tiny(Mode::NoFsync) }
 }
@@ -22,7 +23,8 @@ async fn append_singly(wal: &Wal, indexes: std::ops::RangeInclusive<u64>) {
     }
 }
 
-/// An entry of 100 bytes takes 256, and a flush makes the next one start a block.
+/// A packed batch with an entry of 100 bytes takes 256 bytes. After a flush, the next batch starts
+/// a new block.
 #[test]
 fn small_batches_share_a_block_until_a_flush() {
     Rig::new(1).run(|io| async move {
@@ -35,7 +37,8 @@ fn small_batches_share_a_block_until_a_flush() {
     });
 }
 
-/// A kill loses nothing, and either mode goes on after packed batches, in place or not.
+/// A kill loses no packed batch, and both modes can append after them, in place or in a new
+/// segment.
 #[test]
 fn packed_batches_are_recovered_in_either_mode() {
     let mut rig = Rig::new(2);
@@ -75,7 +78,8 @@ fn a_power_loss_spares_the_flushed_batches() {
     }
 }
 
-/// The file ends shortly after entry `last`. Entry 33 is in the segment's last block.
+/// The segment is truncated shortly after entry `last`, in the middle of a block. A repair must
+/// keep all entries up to `last`. Entry 33 is in the segment's last block.
 #[test]
 fn a_repair_keeps_the_intact_batches_of_a_truncated_block() {
     for (last, is_manifest_lost) in [(3, false), (3, true), (33, false), (33, true)] {

@@ -101,7 +101,8 @@ fn a_start_allocates_the_holes_of_every_segment() {
 }
 
 /// The disk is full at the start, with room for none, some or all of the holes. A start after a
-/// kill has always needed one block. Writes resume when there is space, and avoid the holes.
+/// kill needs at least one free block, with or without holes. Writes resume when there is space,
+/// and avoid the holes.
 #[test]
 fn a_start_on_a_full_disk_replaces_the_segments_that_keep_holes() {
     for (count, is_clean) in [(1, true), (1, false), (12, true), (12, false)] {

@@ -1,4 +1,4 @@
-//! Zeros go ahead of small durable batches, once for each block, and never meet a batch (W9).
+//! Zeros go ahead of small durable batches, once for each block, and never overlap a batch (W9).
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use crate::wal::{BLOCK_BYTES, Checkpoint, Mode, Wal, WalConfig};
 #[derive(Default)]
 struct Seen {
     blocks: BTreeSet<(PathBuf, u64)>,
-    /// Writes that reached a block for the first time.
+    /// Writes that reached a block for the first time, and so would commit the journal.
     commits: usize,
     zeroed_blocks: usize,
     /// Blocks that got zeros though they had been written.
@@ -56,7 +56,8 @@ async fn append_singly(wal: &Wal, indexes: RangeInclusive<u64>, size: usize) {
     }
 }
 
-/// Segments that a burst had created got no zeros, so each later put committed the journal.
+/// A burst of large batches gets no zeros. The small batches after it must get them, or each would
+/// commit the file system's journal.
 #[test]
 fn small_batches_after_a_burst_share_journal_commits() {
     for (size, commits) in [(256, 2), (10_000, 6)] {
@@ -82,7 +83,7 @@ fn no_fsync_writes_no_zeros() {
     assert_eq!((seen.borrow().commits > 20, seen.borrow().zeroed_blocks), (true, 0));
 }
 
-/// A recycled segment gets no zeros again, whichever run has filled it.
+/// A recycled segment gets no zeros again, whether this process or an earlier one has filled it.
 #[test]
 fn recycled_segments_get_no_zeros() {
     let (mut rig, seen) = watched_rig();
@@ -121,7 +122,8 @@ fn filled_segments_get_no_zeros() {
     });
 }
 
-/// W9: appends arrive while zeros are in flight, on a disk that reorders writes.
+/// W9: appends arrive while zeros are in flight, on a disk that reorders writes. The zeros must not
+/// overwrite any of them.
 #[test]
 fn zeros_never_overtake_a_batch() {
     for seed in 0..4 {
