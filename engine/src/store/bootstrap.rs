@@ -67,7 +67,8 @@ async fn found(
     for info in ask(network, others(&members, own.id)).await.into_iter().flatten() {
         let listed = find_by_urls(&info.members, &own.peer_urls);
         let is_ours = info.identity.cluster_id == identity.cluster_id;
-        // A cluster that has grown has another id than these flags make, but shares a founder.
+        // A cluster that has grown may have a different id than these flags produce. It is still
+        // recognized by a founding member that both lists have.
         let is_known =
             |id: &MemberId| info.members.get(*id).is_some() || info.members.is_removed(*id);
         let has_token = is_ours || ids.iter().any(is_known);
@@ -93,12 +94,14 @@ async fn found(
                 as_flag(&info.members, config)
             )
         } else {
-            // These peers run etcd, or were restored or converted. They share no founders' entry.
+            // Peers that run etcd, or were restored or converted, do not have the first log entry
+            // that all founders write. Join such a cluster instead of founding it.
             let has_other_origin =
                 |it: Claim| it.history.is_some() && it.origin != Origin::Founding;
             let is_running =
                 info.claim.is_some_and(has_other_origin) || info.has_met_etcd.is_some();
-            // A proxied peer does not tell its origin, and may be a founder too.
+            // A peer behind an HTTP proxy does not tell how its store began. It may be a founder
+            // too, so do not join on its word.
             if is_ours && listed.is_some() && is_running && !info.is_proxied {
                 running = Some(joining(&info, own.id));
             }
@@ -150,8 +153,8 @@ async fn join(
     }
 }
 
-/// The message for a start without data as `member`, which has served. One that still runs must not
-/// be replaced.
+/// The error message for a start without data under the identity of `member`, which has already
+/// served. If that member still runs, the message does not advise replacing it.
 async fn refuse_taken(network: &Network, info: &Info, member: &Member) -> String {
     let (id, urls) = (member.id, &member.peer_urls);
     let own = Identity { member_id: id, ..info.identity };
@@ -171,7 +174,8 @@ fn own_entry<'a>(info: &'a Info, config: &ReplicaConfig) -> Option<&'a Member> {
         Bootstrap::Existing(initial) => initial.iter().find(|one| one.name == config.name),
         _ => None,
     };
-    // The two flags may spell the same address differently.
+    // `--initial-advertise-peer-urls` and `--initial-cluster` may spell the same address
+    // differently, so try both.
     find_by_urls(&info.members, &config.peer_urls)
         .or_else(|| find_by_urls(&info.members, &named?.peer_urls))
 }
@@ -213,8 +217,9 @@ pub(super) fn joining(info: &Info, member_id: MemberId) -> MemberFile {
     }
 }
 
-/// Waits until the other voters are known to hold every committed entry: every quorum then
-/// includes one that vouches for it. Only then may a damaged member give up what it has left.
+/// Waits until the other voters are known to hold every committed entry, which is so when every
+/// quorum includes an intact voter that has answered. Only then may a damaged member give up the
+/// data that it has left.
 pub(super) async fn wait_for_intact_peers(
     io: &Io,
     network: &Rc<Network>,
@@ -242,7 +247,8 @@ pub(super) async fn wait_for_intact_peers(
         let claims: Vec<_> = claims.map(Option::unwrap_or_default).collect();
         let intact = claims.len();
         if intact > voters - quorum {
-            // Without an id on both sides, the peers may have been founded anew.
+            // Unless both sides have a history id, the peers may be a newly founded cluster that
+            // lacks this member's data.
             let is_named = file.history.is_some() && claims.iter().all(|it| it.history.is_some());
             return Ok(Replacement {
                 is_held_by_peers: is_named && file.phase != Phase::Rejoining,
@@ -265,7 +271,8 @@ pub(super) async fn wait_for_intact_peers(
 }
 
 /// Whether a voter is intact, and has applied the newest member list that `file` knows. An earlier
-/// release does not tell; it publishes itself once it has caught up.
+/// release does not report the latter. It counts once it has published its client URLs, which it
+/// does after catching up.
 pub(super) fn vouches(info: &Info, file: &MemberFile) -> bool {
     let has_published =
         info.members.get(info.identity.member_id).is_some_and(Member::has_published);

@@ -71,7 +71,8 @@ pub(crate) async fn load(
     record: &Checkpoint,
     config: StateConfig,
 ) -> Result<State, OpenError> {
-    // Rare enough to leave the patches of a store without sharing to its next start.
+    // Even with value sharing off, keep the checkpoint's patches as they are. This path is rare, so
+    // expanding them can wait for the next start.
     let importer =
         if config.shares_values { Importer::new() } else { Importer::without_sharing(0) };
     let contents =
@@ -79,7 +80,8 @@ pub(crate) async fn load(
     import(io, directory, identity, record, config, contents.map_err(OpenError::Checkpoint)?).await
 }
 
-/// Loads `file` before the WAL is known. Also returns the record and the id that the WAL must have.
+/// Loads the checkpoint `file` before the WAL has been read. Also returns the checkpoint record and
+/// the cluster id that the WAL must have for this state to be valid.
 pub(super) async fn load_unrecorded(
     io: &Io,
     config: &ReplicaConfig,
@@ -129,7 +131,8 @@ async fn import(
     Ok(state)
 }
 
-/// Loads the checkpoint at `index` again; `None` if there is none.
+/// Loads the checkpoint file at Raft index `index`, without a record from the WAL; `None` if there
+/// is no such file.
 pub(crate) async fn load_at(
     io: &Io,
     config: &ReplicaConfig,

@@ -59,9 +59,12 @@ pub struct ClusterConfig {
     pub auto_promote_learners: bool,
     /// etcd's `--pre-vote`.
     pub pre_vote: bool,
-    /// The feature gate `FollowerCommit`. A member without it takes no part in the shortcuts.
+    /// The feature gate `FollowerCommit`. It enables the shortcuts that save a round trip when the
+    /// leader and one follower are a quorum: the two confirm a read, or the follower commits an
+    /// entry by itself.
     pub has_shortcuts: bool,
-    /// Whether other hosts can reach the peer port. A new sole voter then waits for them.
+    /// Whether other hosts can reach the peer port. A new sole voter then waits a moment before it
+    /// serves, in case a cluster there counts it as one of its members.
     pub is_reachable: bool,
     /// The URLs at which the peer port is bound.
     pub listen_peer_urls: Vec<String>,
@@ -131,9 +134,11 @@ pub struct ReplicaConfig {
     pub raft_log_bytes_max: u64,
     /// Whether the old state is unloaded for each snapshot, and not only where memory is short.
     pub always_unloads: bool,
-    /// Called when the directory is found deleted or moved, for files that are not the engine's.
+    /// Called when the directory is found deleted or moved, so that the caller can deal with the
+    /// files that it manages itself.
     pub on_directory_gone: fn(),
-    /// For the simulation: every key of an entry is a slice of its own, which takes this long.
+    /// For the simulation: entries are applied one key at a time, and each such step takes this
+    /// long.
     pub slow_slices: Option<Duration>,
     /// Bootstrap and membership.
     pub cluster: ClusterConfig,
@@ -148,13 +153,15 @@ impl ReplicaConfig {
         }
     }
 
-    /// The size up to which existing data is loaded or replayed as whole values. It may have been
-    /// written with sharing, and be many times the memory.
+    /// With value sharing off, the size up to which existing patches are expanded to whole values
+    /// when they are loaded or replayed; 0 with sharing on. The limit is needed because data that
+    /// was written with sharing may expand to many times the memory.
     pub(crate) fn whole_bytes_max(&self) -> u64 {
         if self.shares_values { 0 } else { self.stored_bytes_max().unwrap_or(u64::MAX) }
     }
 
-    /// This keyspace's even part of the stored size that the memory limit allows.
+    /// The stored size that the memory limit allows, divided evenly among the keyspaces of the
+    /// process.
     pub(crate) fn stored_bytes_max(&self) -> Option<u64> {
         self.memory_limit.as_ref().map(|limit| limit.stored_bytes_max() / limit.keyspaces_count())
     }
@@ -165,8 +172,8 @@ impl ReplicaConfig {
         self.memory_limit.as_ref().is_none_or(|limit| limit.has_room(bytes))
     }
 
-    /// What one buffer of this keyspace may hold now, whatever its own limit is. It falls as the
-    /// stores fill the memory.
+    /// The most bytes that any one buffer of this keyspace may hold now, in addition to that
+    /// buffer's own limit. The value falls as the stores fill the memory.
     #[must_use]
     pub fn buffer_bytes(&self) -> u64 {
         self.memory_limit.as_deref().map_or(u64::MAX, MemoryLimit::buffer_bytes)
@@ -259,9 +266,10 @@ pub enum OpenError {
         /// The checkpoint's file.
         checkpoint: PathBuf,
     },
-    /// The member cannot run with these settings, files or peers. The text has any next step.
+    /// The member cannot run with these settings, files or peers. The text includes the operator's
+    /// next step, if there is one.
     Config(String),
-    /// The WAL failed, or a startup command was rejected. The text has no next step.
+    /// The WAL failed, or a startup command was rejected. The text has no advice for the operator.
     Failed(String),
     /// The keyspace cannot found or join its cluster. The text includes the next step.
     Bootstrap(String),
@@ -270,8 +278,8 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// What is wrong, and the next step. For damage that is the step of a member without peers, so
-    /// a caller that knows better gives its own.
+    /// What is wrong, and the operator's next step. For damaged files, that step assumes a member
+    /// without peers, so a caller that knows better gives its own advice.
     #[must_use]
     pub fn explain(&self) -> (String, Option<String>) {
         match self {

@@ -16,11 +16,13 @@ use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_WARNING_INTERVAL};
 use crate::peer::etcd::is_other_etcd;
 use crate::peer::{Network, Standing};
 
-/// Sets the standing of `default` before it dials a peer or changes a file.
+/// Decides whether this process is the real member or runs on a copy of its directory. The keyspace
+/// `default` does this before it dials a peer or changes a file.
 ///
-/// A force greets no peer, and etcd checks no URL, so a start asks once at its own URL. This
-/// process answers no query yet, so an answer is another run's. A member without peers asks only to
-/// be forced: its URL is often the default one, at which any server may answer.
+/// Peers normally expose a copy in the handshake. But a start with `--force-new-cluster` greets no
+/// peer, and etcd checks no URL, so a start sends one query to its own peer URL. This process
+/// answers no query yet, so an answer comes from another process. A member without peers asks only
+/// under `--force-new-cluster`: its URL is often the default one, at which any server may answer.
 pub(super) async fn check(
     io: &Io,
     config: &ReplicaConfig,
@@ -37,7 +39,8 @@ pub(super) async fn check(
         let urls = file.members.peer_urls_of(id);
         let warn = |text, advice| tracing::warn!("peer-urls" = urls.join(","), advice, "{text}");
         match network.query(urls).await {
-            // The peers decide whether a run that recovers can take over.
+            // The other process is recovering from a loss. The peers decide which of the two is the
+            // member.
             Ok(info) if !info.is_intact && !is_forced => {}
             Ok(info) if info.is_from(file.identity, file.history) => {
                 is_copy = !(file.is_mixed() && is_other_etcd(network, file.identity, urls).await);
@@ -46,7 +49,8 @@ pub(super) async fn check(
                 warn("an HTTP proxy answers at this member's peer URL", PASS_TCP.to_owned());
             }
             Err(error) if error.refusal.is_some() => {}
-            // The name of a new pod does not lead to it yet.
+            // The URL is this process's own, but may not work yet: the DNS name of a new pod
+            // resolves only later.
             _ if config.peer_urls.iter().any(|url| urls.contains(url)) => {}
             _ => warn("this process does not answer at its peer URL", not_at_url(id)),
         }
@@ -54,7 +58,8 @@ pub(super) async fn check(
     network.set_standing(if is_copy { Standing::Copy } else { Standing::Member });
 }
 
-/// Whether the data directory is a copy. Another keyspace waits until `default` has told it.
+/// Whether the data directory is a copy. A keyspace other than `default` waits until `default` has
+/// found out.
 pub(super) async fn is_copy(io: &Io, network: &Network) -> bool {
     while network.standing.get() == Standing::Unknown {
         io.sleep(KEYSPACE_POLL_INTERVAL).await;
@@ -62,7 +67,8 @@ pub(super) async fn is_copy(io: &Io, network: &Network) -> bool {
     network.is_copy()
 }
 
-/// The task of `default` that keeps the mark.
+/// The task of `default` that keeps the marker file [`COPY_FILE`] up to date, and logs advice while
+/// the directory is a copy.
 pub(crate) async fn keep_mark(io: Io, config: ReplicaConfig, network: Rc<Network>) {
     let mut is_marked = marker::exists(&io, &config.directory, COPY_FILE).await;
     let mut was_alone = false;
@@ -70,7 +76,8 @@ pub(crate) async fn keep_mark(io: Io, config: ReplicaConfig, network: Rc<Network
         let local = network.local.borrow().as_ref().map(|it| (it.identity, it.members.clone()));
         let Some((own, members)) = local else { return };
         let (id, is_alone) = (own.member_id, members.len() <= 1);
-        // A forced copy that grows is a cluster of its own.
+        // A copy that was forced into a new cluster, and then gains a member, is a cluster of its
+        // own and no longer a copy.
         if std::mem::replace(&mut was_alone, is_alone) && !is_alone {
             network.set_standing(Standing::Member);
         }

@@ -32,15 +32,15 @@ use crate::state::{KeyspaceRecord, KeyspaceStep, Member, Members, Origin};
 use crate::types::{ClusterId, MemberId};
 use crate::wal::Identity;
 
-/// The file by which an operator gives up what an empty keyspace directory has held. It is removed
-/// when the keyspace starts, so it counts once.
+/// The file that an operator creates in an empty keyspace directory to give up the data that it
+/// once held. It is removed when the keyspace starts, so it counts once.
 pub const ACCEPT_LOSS_FILE: &str = "accept-loss";
 
 /// What a keyspace without files does next.
 #[allow(clippy::large_enum_variant, reason = "one value at a time, during a start")]
 enum Next {
     Start(MemberFile),
-    /// Asks `default` to record a founding.
+    /// Asks `default` to record in its log that this keyspace is being founded.
     Found,
     /// Waits for a peer that has the keyspace, or for `default`.
     Wait,
@@ -50,7 +50,7 @@ enum Next {
     WaitForFiles,
 }
 
-/// What one round of questions has shown.
+/// What one round of queries to the peers has shown.
 struct Round<'a> {
     config: &'a ReplicaConfig,
     reference: &'a Reference,
@@ -76,7 +76,9 @@ pub(super) async fn follow(
         let is_willing = accepts_loss && record.is_served();
         network.absence.set(if is_willing { Refusal::Empty } else { Refusal::Absent });
         let peers = reference.members.iter().map(|member| member.id).filter(|id| *id != own);
-        // A cluster that `default` was founded or restored beside has the keyspace's ids too.
+        // `default` may have been founded or restored anew next to a running cluster. That cluster
+        // has the same ids for this keyspace, so ignore answers whose `default` has another
+        // history.
         let of_own_history = |answer: Result<Info, Unanswered>| match answer {
             Ok(Info { claim: Some(claim), .. }) if !claim.may_have_parent(reference.history) => {
                 Err(String::from("its default keyspace is of another history").into())
@@ -105,7 +107,8 @@ pub(super) async fn follow(
     }
 }
 
-/// Waits until `default` knows all that was recorded before this start.
+/// Waits until `default` has caught up with all that was recorded before this start, and returns
+/// its member list and its table of keyspaces.
 async fn current_reference(network: &Network) -> Result<Reference, OpenError> {
     loop {
         let reference = network.siblings.reference.borrow().clone();
@@ -122,7 +125,8 @@ impl Round<'_> {
         self.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok())
     }
 
-    /// Whether `member` has answered with `refusal`. This member agrees with every question.
+    /// Whether `member` has answered with `refusal`. Always true for this member itself, which is
+    /// not among the answers.
     fn has_said(&self, member: &Member, refusal: Refusal) -> bool {
         let answer = self.answers.iter().find(|(id, _)| *id == member.id);
         answer.is_none_or(|(_, it)| it.as_ref().is_err_and(|it| it.refusal == Some(refusal)))
@@ -147,7 +151,8 @@ impl Round<'_> {
             let may_found = self.accepts_loss && is_gone && is_quorum(&is_empty);
             return if may_found { Next::Found } else { Next::WaitForFiles };
         }
-        // A member that is down may hold a keyspace from before the table.
+        // A member that is down may hold data of this keyspace from a release that kept no table of
+        // keyspaces. So every member that has ever started must be accounted for.
         let mut started = members.iter().filter(|member| member.has_published());
         let is_unheld = started.all(|member| runs(member) || is_absent(member));
         match self.reference.can_record {
@@ -160,8 +165,9 @@ impl Round<'_> {
     fn join(&self, info: &Info) -> Next {
         let (reference, cluster) = (self.reference, info.identity.cluster_id);
         let (own, is_served) = (reference.member_id, self.record.is_served());
-        // A peer has only just founded it. Joiners have no first entry, so a quorum of them could
-        // elect a leader whose log contradicts the founder's.
+        // If a peer has only just founded the keyspace, start as a founder too. Joiners lack the
+        // founders' first entry, so a quorum of them could elect a leader whose log contradicts the
+        // founder's.
         let founding = self.founding(self.record.founders.as_ref().unwrap_or(&reference.members));
         let is_new = info.members.version == 0 && !info.members.iter().any(Member::has_published);
         let is_founder = cluster == founding.identity.cluster_id && info.members.get(own).is_some();
@@ -172,14 +178,15 @@ impl Round<'_> {
         let is_own = |one: &&Member| {
             match reference.counterpart(&self.config.cluster.keyspace, cluster, one.id) {
                 id if reference.knows(id) => id == own,
-                // `default` was restored under other ids.
+                // `default` was restored under other ids, so match by peer URL.
                 _ => one.peer_urls.iter().any(|url| self.config.peer_urls.contains(url)),
             }
         };
         let Some(entry) = info.members.iter().find(is_own) else { return Next::Wait };
         let phase = if entry.has_published() { Phase::Rejoining } else { Phase::Joining };
         let file = MemberFile { phase, ..joining(info, entry.id) };
-        // A peer that is behind may not know that this member has held data.
+        // Also consult the record in `default`: a peer that is behind may not know that this member
+        // has held data.
         let may_have_voted = !entry.is_learner && (is_served || entry.has_published());
         if may_have_voted && !self.accepts_loss && !self.is_held_by_peers(&file) {
             return Next::WaitForFiles;
@@ -187,7 +194,8 @@ impl Round<'_> {
         Next::Start(file)
     }
 
-    /// Whether a leader has answered, or so many intact voters that every quorum includes one.
+    /// Whether the peers are known to hold every committed entry: a leader has answered, or so many
+    /// intact voters that every quorum includes one.
     fn is_held_by_peers(&self, file: &MemberFile) -> bool {
         let vouching = self.infos().filter(|info| {
             info.identity.cluster_id == file.identity.cluster_id
@@ -200,7 +208,8 @@ impl Round<'_> {
             || vouching.len() > file.members.voters().count() - file.members.quorum()
     }
 
-    /// The cluster id covers the version of the list, so founders with different lists never mix.
+    /// The file `members` for founding this keyspace with `founders`. The cluster id is derived
+    /// from the version of the list too, so founders with different lists never mix.
     fn founding(&self, founders: &Members) -> MemberFile {
         let Reference { cluster_id, member_id, .. } = *self.reference;
         if founders.len() == 1 && is_founder(cluster_id, member_id) {
@@ -224,7 +233,8 @@ impl Round<'_> {
             _ => None,
         };
         let problem = match next {
-            // It has no data to lose, and the rollout that brings it must be able to go on.
+            // Do not make the process unready. The keyspace has no data to lose, and the rolling
+            // restart that adds it to the other members must be able to go on.
             Next::WaitForSettings => None,
             Next::WaitForFiles => Some("its files are missing"),
             _ => Some("it is starting"),

@@ -9,7 +9,8 @@
 //! - FN1 Once a start has used, ignored or refused the flag, the flag forces no later start. That
 //!   ends with a start without the flag, or when the operator removes [`FORCED_FILE`].
 //! - FN2 No member is forced while a quorum answers, or a peer that has committed more.
-//! - FN3 A forced copy and the cluster that it was taken from never affect each other.
+//! - FN3 A copy of a data directory that is forced into a new cluster, and the cluster that it was
+//!   taken from, never affect each other.
 //! - FN4 A member of a mixed cluster that has data does not rejoin while it has the flag. It cannot
 //!   tell its cluster from etcd members that have lost their data, and their leader would overwrite
 //!   the very data that the flag is meant to save.
@@ -38,11 +39,12 @@ use crate::types::{HistoryId, MemberId, RaftIndex, Term};
 /// A start that forces a new cluster, unless its log turns out to be behind a peer's.
 pub(super) struct Force {
     is_copy: bool,
-    /// The peers of this history that have answered.
+    /// The peers that have answered and share this member's history.
     peers: Vec<Info>,
 }
 
-/// Whether this start forces a new cluster of the member `file`.
+/// Decides whether this start forces a new cluster from the member that `file` describes. `None` if
+/// it does not.
 ///
 /// # Errors
 /// Its peers show that this would split the cluster.
@@ -76,7 +78,8 @@ pub(super) async fn decide(
     consult(io, config, network, file).await.map(Some)
 }
 
-/// Asks the peers of the member `file`, unless it is a copy (FN2).
+/// Asks the peers of the member in `file` whether it may be forced (FN2). A copy asks nobody,
+/// because it leaves their cluster alone.
 ///
 /// # Errors
 /// As `decide`.
@@ -102,8 +105,9 @@ pub(super) async fn consult(
     }
 }
 
-/// Under the flag, another keyspace waits until `default` has decided for the process, and answers
-/// its question meanwhile.
+/// With `--force-new-cluster`, a keyspace other than `default` waits here until `default` has
+/// decided for the whole process. Meanwhile it tells `default`, on request, whether a peer has
+/// committed more in this keyspace.
 pub(super) async fn await_default(
     io: &Io,
     config: &ReplicaConfig,
@@ -126,8 +130,8 @@ fn default_members(network: &Network) -> usize {
     network.siblings.reference.borrow().as_ref().map_or(0, |it| it.members.len())
 }
 
-/// A peer that has committed more in this keyspace, whose files may be missing here. No start in
-/// memory mode keeps any data.
+/// Finds a peer that has committed more in this keyspace than this member, whose files may even be
+/// missing. `None` in memory mode, where no start keeps any data.
 async fn peer_ahead(
     io: &Io,
     config: &ReplicaConfig,
@@ -149,7 +153,8 @@ async fn peer_ahead(
     ahead.map(|info| info.identity.member_id)
 }
 
-/// Whether the peer holds an entry that a log with this end lacks, and that may be acknowledged.
+/// Whether the peer holds an entry that may have been acknowledged, and that a log ending at
+/// `(term, index)` lacks.
 fn is_ahead(peer: &Info, (term, index): (Term, RaftIndex)) -> bool {
     let Claim { applied, held, log_end, .. } = peer.claim.unwrap_or_default();
     let lacks_announced = peer.in_doubt.is_some_and(|last| (log_end.0, last) > (term.0, index.0));
@@ -169,7 +174,8 @@ async fn ask_keyspaces(io: &Io, network: &Network, file: &MemberFile) -> Result<
     }
 }
 
-/// Records whether this start had the flag (FN1). A forced history must be durable by now.
+/// Records in marker files whether this start had the flag (FN1). If it has forced a new history,
+/// that must be durable by now.
 pub(super) async fn record(io: &Io, config: &ReplicaConfig, file: &MemberFile) {
     let (directory, has_flag) = (&config.directory, config.cluster.force_new_cluster);
     if config.cluster.bootstrap == Bootstrap::Follow {
@@ -197,8 +203,9 @@ async fn is_leftover(io: &Io, config: &ReplicaConfig, file: Option<&MemberFile>)
     marker::exists(io, &config.directory, FORCED_FILE).await
 }
 
-/// Whether the history was forced, and only release 0.2.0, which kept no record, has run it here.
-/// Later releases leave `RECORDED_FILE`.
+/// Whether this history began with `--force-new-cluster`, and only release 0.2.0 has run it here.
+/// That release wrote no `FORCED_FILE`, so the flag may be a leftover. Later releases leave
+/// `RECORDED_FILE`.
 async fn is_unrecorded(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> bool {
     matches!(file.claim().origin, Origin::Force(_))
         && !marker::exists(io, &config.directory, RECORDED_FILE).await
@@ -211,8 +218,9 @@ pub(super) fn ignore() {
     );
 }
 
-/// The answers of the peers of this history, or why the member must not be forced. Two members that
-/// are forced at once each find the other starting, or forced already.
+/// Queries the peers. Returns the answers of those that share this history, or the reason why this
+/// member must not be forced. If two members are forced at once, each finds the other starting or
+/// forced already.
 async fn ask_peers(
     io: &Io,
     config: &ReplicaConfig,
@@ -251,7 +259,8 @@ async fn ask_peers(
     if unasked.is_empty() {
         return Ok(peers);
     }
-    // A supervisor's restart must not count as the second attempt.
+    // Also mark the flag as used, so that a supervisor's automatic restart does not count as the
+    // second attempt (FN5).
     if marker::set(io, &config.directory, FORCED_FILE, true).await {
         marker::set(io, &config.directory, DELAYED_FILE, true).await;
     }
@@ -262,8 +271,9 @@ async fn ask_peers(
     ))
 }
 
-/// The error of a refused start. The process stays until the refusal is recorded, because its
-/// supervisor's next attempt might find the peers away (FN1).
+/// Records that the flag was refused, and returns the error for the operator. It retries until the
+/// marker file is written, because otherwise a supervisor's next attempt might find the peers down
+/// and go ahead (FN1).
 async fn refuse(io: &Io, config: &ReplicaConfig, file: &MemberFile, cause: &str) -> OpenError {
     let later = match file.is_mixed() {
         true => {
@@ -287,7 +297,8 @@ async fn refuse(io: &Io, config: &ReplicaConfig, file: &MemberFile, cause: &str)
     OpenError::Bootstrap(text)
 }
 
-/// For a member without a leader whose start line has the flag.
+/// Advice for a member that finds no leader although it was started with the flag: the flag acts
+/// only once. `None` without the flag.
 pub(crate) fn advice_if_spent(config: &ReplicaConfig) -> Option<String> {
     let has_flag =
         config.cluster.force_new_cluster && config.cluster.bootstrap != Bootstrap::Follow;
@@ -295,7 +306,7 @@ pub(crate) fn advice_if_spent(config: &ReplicaConfig) -> Option<String> {
         .then(|| format!("--force-new-cluster acts only once. To force again, {}", again(config)))
 }
 
-/// The step that makes the flag count again.
+/// Tells the operator how to make the flag take effect again.
 fn again(config: &ReplicaConfig) -> String {
     let file = config.directory.join(FORCED_FILE);
     format!("delete the file {} and start with the flag again", file.display())
@@ -306,15 +317,16 @@ fn parent_id(file: &MemberFile) -> HistoryId {
 }
 
 impl Force {
-    /// Whether there is a cluster to leave. Another keyspace follows the peer URL of a forced copy.
+    /// Whether forcing changes anything, that is, whether there is a cluster to leave. Being a copy
+    /// counts only in `default`: the other keyspaces take over its new peer URL.
     pub(super) fn changes(&self, config: &ReplicaConfig, file: &MemberFile) -> bool {
         let is_default = config.cluster.bootstrap != Bootstrap::Follow;
         let is_copy = is_default && self.is_copy;
         is_copy || !file.is_alone() || file.phase == Phase::Barred || file.is_mixed()
     }
 
-    /// Makes the member `file`, which has applied its whole log to `state`, the only one of a new
-    /// history, which its first leader commits.
+    /// Begins a new history in which the member in `file` is the only member. It must have applied
+    /// its whole log to `state`. The first leader commits the new history.
     ///
     /// # Errors
     /// A peer has committed more, or the member was removed.
@@ -336,8 +348,9 @@ impl Force {
         file.members = old.keeping_only(own).ok_or(OpenError::Removed)?;
         file.origin = Origin::Force(parent_id(file));
         if self.is_copy {
-            // FN3: the members of the parent would be told that they are removed, and members that
-            // join this one would dial the original.
+            // FN3: a copy gets a random parent history and, if possible, its own peer URL.
+            // Otherwise the members of the original cluster would be told that they are removed,
+            // and members that join the copy would dial the original.
             file.origin = Origin::Force(HistoryId(io.random_u64()));
             let is_free = |url: &String| !old.iter().any(|member| member.peer_urls.contains(url));
             let mut given = [&config.peer_urls, &config.cluster.listen_peer_urls].into_iter();
@@ -350,7 +363,8 @@ impl Force {
                 );
             }
         }
-        // The entry that ends the mixed mode makes its index the version of the applied list.
+        // Raise the version by the applied index, because the entry that ends the mixed mode makes
+        // its own index the version of the applied list.
         file.members.version += if state.is_mixed() { state.applied().0 } else { 0 };
         file.history = Some(History::new(io.random_u64(), file.origin, term));
         tracing::warn!("member-id" = %own, "forcing a new cluster: all other members are removed");
@@ -359,7 +373,8 @@ impl Force {
     }
 }
 
-/// A member that is forced in the middle of a repair has less than its damaged files hold.
+/// Warns if files were set aside: a member that is forced in the middle of a repair may have less
+/// data than its damaged files hold.
 async fn warn_of_set_aside(io: &Io, config: &ReplicaConfig) {
     if set_aside::bytes(io, config).await.is_ok_and(|bytes| bytes > 0) {
         let directory = config.directory.display();

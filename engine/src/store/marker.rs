@@ -10,13 +10,16 @@ use std::path::Path;
 use ringbolt_io::bulk::BulkWriter;
 use ringbolt_io::{Io, OpenFlags, error_text};
 
-/// Another run of this member has answered at its peer URL, and this directory has not since.
+/// This directory is a copy: another process has answered as this member at its peer URL, and no
+/// process on this directory has answered there since.
 pub const COPY_FILE: &str = "members.copy";
 /// The last start had `--force-new-cluster`, so the flag is a leftover.
 pub const FORCED_FILE: &str = "members.forced";
-/// A force was refused for a server that could not be asked, so the next one is not.
+/// `--force-new-cluster` was refused once, because a server at a peer URL failed the TLS handshake.
+/// The next attempt is not refused for that reason.
 pub(super) const DELAYED_FILE: &str = "members.delayed";
-/// A release that keeps `FORCED_FILE` has run this forced history. Release 0.3.0 has set the name.
+/// A release that writes `FORCED_FILE` has run since this cluster was forced, so that file's
+/// absence can be trusted. The file name is kept for compatibility with release 0.3.0.
 pub(super) const RECORDED_FILE: &str = "members.place";
 
 pub(super) async fn exists(io: &Io, directory: &Path, name: &str) -> bool {
@@ -47,7 +50,8 @@ pub(super) async fn set(io: &Io, directory: &Path, name: &str, is_present: bool)
 /// Replaces a file atomically. It is durable on return. A deleted `directory` is not created again:
 /// `kubeadm reset` deletes it while the member still runs, and the next join needs it gone.
 pub(super) async fn replace(io: &Io, directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
-    // A writer that fails may remove its target, and the old file must survive that.
+    // Write to a temporary name: a writer that fails may remove its target, and the old file must
+    // survive that.
     let next = directory.join(format!("{name}.next"));
     let mut writer = BulkWriter::create(io, &next).await?;
     if let Err(error) = writer.write(bytes).await {

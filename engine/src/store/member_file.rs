@@ -70,11 +70,12 @@ pub(crate) enum Phase {
     TermLost,
     /// Create an empty WAL, and go on as `TermLost`.
     Rejoining,
-    /// Refuse to start: this sole voter is counted as a member of another history.
+    /// Refuse to start: this member is a sole voter, but another cluster counts it as one of its
+    /// members.
     Barred,
 }
 
-/// What takes the place of the files that are set aside.
+/// Describes the peers' data that will replace the files that are set aside.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Replacement {
     /// Whether the peers are proven to hold all that those files hold.
@@ -85,12 +86,13 @@ pub(crate) struct Replacement {
     pub(crate) history: Option<History>,
 }
 
-/// How far a member has come. A replacement that lacks this does not hold all of its data.
+/// How far a member's log has come. Data from the peers that lacks this point does not replace all
+/// that the member had.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Reached {
-    /// An entry that was applied lately.
+    /// Identifies an entry that was applied recently.
     pub(crate) mark: Mark,
-    /// The revision of the latest fence.
+    /// The revision of the latest fence, which is the jump of the revision after a loss of writes.
     pub(crate) fenced: Revision,
 }
 
@@ -100,11 +102,12 @@ pub(crate) struct MemberFile {
     pub(crate) identity: Identity,
     /// A term that this member has reached. Memory mode has no other record of it.
     pub(crate) term: u64,
-    /// The WAL must take entries of this size, whatever `--max-request-bytes` says here.
+    /// The WAL must accept entries of this size, whatever `--max-request-bytes` says on this
+    /// member.
     pub(crate) entry_bytes_max: u64,
     /// The newest member list known to be committed.
     pub(crate) members: Members,
-    /// How this store began. It counts until `history` is known.
+    /// How this store began. It is used only until `history` is known.
     pub(crate) origin: Origin,
     /// The history whose id is known to be committed, or that this sole voter has forced.
     pub(crate) history: Option<History>,
@@ -206,7 +209,8 @@ impl MemberFile {
         self.members.iter().all(|member| member.id == self.identity.member_id)
     }
 
-    /// Whether the log is etcd's. A forced history ends that too.
+    /// Whether the log is in etcd's format, so that etcd can be a member. `--force-new-cluster`
+    /// ends that too, because it gives the store a history id.
     pub(crate) fn is_mixed(&self) -> bool {
         self.mixed.is_on && self.history.is_none()
     }
@@ -215,17 +219,19 @@ impl MemberFile {
         if self.is_mixed() { LogFormat::Etcd } else { LogFormat::Native }
     }
 
-    /// What this member can claim without its log.
+    /// What this member can tell its peers about its history from this file alone, without its log.
     pub(crate) fn claim(&self) -> Claim {
         let origin = self.history.map_or(self.origin, |history| history.origin);
         let members_version = self.members.version;
         Claim { origin, history: self.history, members_version, ..Claim::default() }
     }
 
-    /// Takes `members` if it is at least as new as the known list. Returns whether that changed it.
+    /// Adopts `members` if it is at least as new as the known list. Returns whether the list has
+    /// changed.
     pub(super) fn learn(&mut self, members: &Members) -> bool {
         let is_new = !members.is_empty() && members.version >= self.members.version;
-        // etcd's log has the lists from before this member was added, and their versions may tie.
+        // Ignore a list from before this member was added. etcd's log has such lists, and their
+        // versions may equal that of the current one.
         let own = self.identity.member_id;
         let is_early = self.mixed.is_on && members.get(own).is_none() && !members.is_removed(own);
         let is_new = is_new && !is_early && *members != self.members;
@@ -235,13 +241,15 @@ impl MemberFile {
         is_new
     }
 
-    /// The member's files are in their folder, and it belongs to the history that replaces them.
+    /// Advances the phase once the member's files have been moved aside. From now on the member
+    /// belongs to the history whose data replaces them.
     pub(super) fn set_aside(&mut self) {
         let Phase::SettingAside(Replacement { history, .. }) = self.phase else {
             unreachable!("files are set aside in the phase {:?}", self.phase)
         };
         if self.history.is_some() && history.is_some() && self.history != history {
-            // The versions of two histories do not compare, so any list of the new one must win.
+            // List versions of two histories are not comparable, so let any list of the new history
+            // win.
             self.members.version = 0;
         }
         (self.phase, self.history) = (Phase::Rejoining, history.or(self.history));
@@ -267,7 +275,8 @@ impl Phase {
         }
     }
 
-    /// In format 1 the code 3 stood for deleting the files, on an inference. They are kept.
+    /// The inverse of `code`. In format 1, the code 3 meant deleting the files without proof that
+    /// the peers hold them. It is now read as setting them aside for good.
     fn from_code(code: u8) -> Option<Phase> {
         use Phase::{Barred, Founding, Joining, Member, Rejoining, SettingAside, TermLost};
         let unproven = SettingAside(Replacement::default());
@@ -299,7 +308,8 @@ mod tests {
         }
     }
 
-    /// An earlier release may have stopped with the order to delete the only copy of the data.
+    /// An earlier release may have stopped in the phase that deletes the files, which may be the
+    /// only copy of the data. That phase must now keep them.
     #[test]
     fn the_deletion_of_format_1_keeps_the_files() {
         let mut bytes = example().encode();

@@ -23,9 +23,9 @@ use crate::state::{History, Members, Origin};
 use crate::types::Term;
 
 pub(crate) struct MemberRecord {
-    /// What the file should hold. Its list is the one that Raft uses.
+    /// What the file should hold. Its member list is the one that Raft uses.
     current: RefCell<MemberFile>,
-    /// What it does hold; `None` if there is no file.
+    /// What the file on disk holds; `None` if there is no file.
     saved: RefCell<Option<MemberFile>>,
     /// Set if the process must end once the file is saved, with the reason.
     end: RefCell<Option<String>>,
@@ -71,7 +71,8 @@ impl MemberRecord {
         self.end.borrow().is_some()
     }
 
-    /// Takes `members` if it is at least as new as the known list. Returns whether that changed it.
+    /// Adopts `members` if it is at least as new as the known list. Returns whether the list has
+    /// changed.
     pub(crate) fn learn_members(&self, members: &Members) -> bool {
         let is_new = self.current.borrow_mut().learn(members);
         if is_new {
@@ -80,7 +81,7 @@ impl MemberRecord {
         is_new
     }
 
-    /// Takes the id of this member's history.
+    /// Records the id of this member's history, which must not be known yet (MR1).
     pub(crate) fn learn_history(&self, history: History) {
         self.change(|file| assert_eq!(file.history.replace(history), None, "MR1"));
     }
@@ -91,21 +92,22 @@ impl MemberRecord {
         self.format.get()
     }
 
-    /// This member has applied the end of the mixed mode.
+    /// Records that this member has applied the entry that finishes the move from etcd.
     pub(crate) fn end_mixed(&self) {
         self.format.set(LogFormat::Native);
         self.change(|file| file.mixed.is_on = false);
     }
 
-    /// A majority has this member's keys.
+    /// Records that a majority has the same keys as this member, which clears an earlier
+    /// difference.
     pub(crate) fn clear_difference(&self) {
         if !self.is_ending() {
             self.change(|file| file.mixed.has_differed = false);
         }
     }
 
-    /// Records that etcd runs in this cluster. A store that etcdutl has restored then has the
-    /// origin of the members that are converted later.
+    /// Records that etcd runs in this cluster. The origin becomes a conversion even if etcdutl has
+    /// restored this store, so that it matches that of the members that are converted later.
     pub(crate) fn meet_etcd(&self) {
         self.change(|file| {
             (file.mixed.has_met_etcd, file.origin) = (true, Origin::Conversion(Term(0)))
@@ -122,13 +124,13 @@ impl MemberRecord {
         self.end_with(cause, |file| file.phase = Phase::TermLost);
     }
 
-    /// Records a term that the WAL does not keep.
+    /// Records the current term in memory mode, whose WAL does not store it.
     pub(crate) fn note_term(&self, term: u64) {
         self.change(|file| file.term = term);
     }
 
-    /// Records a new term or fence, and with `is_due` any progress. While a replacement is fetched,
-    /// the old record must stay.
+    /// Records how far the log has come, if the term or the last fence has changed, or if `is_due`.
+    /// While the member fetches replacement data from its peers, the old value must stay.
     pub(crate) fn note_reached(&self, reached: Reached, is_due: bool) {
         let (phase, old) = (self.get().phase, self.get().reached);
         let is_new = is_due || (reached.mark.term, reached.fenced) != (old.mark.term, old.fenced);
@@ -138,19 +140,22 @@ impl MemberRecord {
         }
     }
 
-    /// Records the fence of a sole voter, so that it is known even if the WAL is lost.
+    /// Records the revision to which a sole voter has jumped after a loss, so that it is known even
+    /// if the WAL is lost.
     pub(crate) fn note_fence(&self, revision: crate::types::Revision) {
         self.change(|file| file.reached.fenced = revision);
     }
 
-    /// A peer has shown that this member lacks entries which it acknowledged.
+    /// Records that this member lacks entries which it has acknowledged, as a peer has shown. Later
+    /// starts then trust neither its term nor the end of its log.
     pub(crate) fn lose_term(&self) {
         if self.get().phase == Phase::Member {
             self.change(|file| file.phase = Phase::TermLost);
         }
     }
 
-    /// This member holds all that it has ever acknowledged, or a fence stands for it.
+    /// Records the end of a recovery: this member again holds all that it has ever acknowledged, or
+    /// a revision fence has accounted for the loss.
     pub(crate) fn recovered(&self, reached: Reached) {
         if self.get().phase == Phase::TermLost {
             self.change(|file| (file.phase, file.reached) = (Phase::Member, reached));
@@ -168,7 +173,8 @@ impl MemberRecord {
         self.end_with(cause, |file| file.phase = Phase::SettingAside(replacement));
     }
 
-    /// Ends the process, and makes later starts refuse.
+    /// Ends the process of a sole voter that another cluster counts as its member, and makes later
+    /// starts refuse.
     pub(crate) fn bar(&self, cause: String) {
         assert!(self.get().is_sole_voter(), "a voter with peers is held back by its quorum");
         self.end_with(cause, |file| file.phase = Phase::Barred);
@@ -190,7 +196,8 @@ impl MemberRecord {
         (result.map(|()| *self.saved.borrow_mut() = Some(file)), end)
     }
 
-    /// A new sole voter has nothing to save until its first entry names it.
+    /// Whether the file needs to be saved. A new sole voter has nothing to save until its first
+    /// entry has put it into the member list.
     fn is_due(&self) -> bool {
         let current = self.get();
         !current.members.is_empty() && !self.is_saved(|saved| *saved == *current)

@@ -1,8 +1,9 @@
 //! Keeps the stores of a process within its memory limit, by the NOSPACE alarm.
 //!
-//! Memory is short if the stores together need their part of the limit, or if the process as a
-//! whole is close to it. The first leaves room to restart. The second covers what the stores'
-//! accounting does not see, such as fragmentation. Both leave room to delete every key.
+//! Memory is short if the stores together fill the portion of the limit that is meant for them, or
+//! if the process as a whole is close to the limit. The first check leaves room to restart. The
+//! second covers what the stores' accounting does not see, such as fragmentation. Both leave room
+//! to delete every key.
 //!
 //! The limit decides only what this member proposes. Apply never depends on it, so members may have
 //! different limits.
@@ -37,12 +38,13 @@ pub struct MemoryLimit {
     keeps_freed: AtomicBool,
 }
 
-/// One replica's part in the limit.
+/// One replica's handle to the limit. It reports the size of that replica's store, and checks its
+/// writes.
 pub(crate) struct MemoryGuard {
     limit: Arc<MemoryLimit>,
     reported_bytes: Cell<u64>,
     reported_keys: Cell<u64>,
-    /// The first of the reported sizes.
+    /// The first size that was reported, which is that of the store as it was loaded.
     loaded_bytes: OnceCell<u64>,
     /// What a restart needs beyond the current state, until the next checkpoint.
     surplus_bytes: Cell<u64>,
@@ -146,8 +148,9 @@ impl MemoryLimit {
         bytes
     }
 
-    /// Decides whether the allocator keeps freed memory, if that `pays`. It may do so only far from
-    /// the limit, where the resident memory decides nothing.
+    /// Decides whether the allocator may keep freed memory for reuse. `pays` tells whether that is
+    /// worthwhile. It is allowed only far from the limit, where no decision depends on the resident
+    /// memory.
     pub fn keep_freed(&self, pays: bool) -> bool {
         let keeps = pays && (self.resident_bytes)() < self.limit_bytes() / MEMORY_KEPT_DIVISOR;
         self.keeps_freed.store(keeps, Ordering::Relaxed);
@@ -159,7 +162,8 @@ impl MemoryLimit {
         self.keys_count.load(Ordering::Relaxed) * MEMORY_TOMBSTONE_BYTES
     }
 
-    /// What the stores and the process itself leave of the limit, by the stores' accounting.
+    /// How much of the limit is left after the stores and the fixed overhead of the process, by the
+    /// stores' own accounting.
     #[must_use]
     pub fn free_bytes(&self) -> u64 {
         let stores = self.stores_bytes.load(Ordering::Relaxed);
@@ -170,24 +174,25 @@ impl MemoryLimit {
         self.keyspaces_count
     }
 
-    /// What a process that is close to the limit has left.
+    /// The gap between the limit and the resident memory at which NOSPACE is raised.
     fn margin_bytes(&self) -> u64 {
         let limit = self.limit_bytes();
         limit - MemoryLimit::alarm_bytes(limit)
     }
 
-    /// What a starting keyspace may hold of entries that it cannot apply yet.
+    /// How many bytes of entries a starting keyspace may buffer while it cannot apply them yet.
     pub(super) fn scan_buffer_bytes(&self) -> u64 {
         self.margin_bytes() / 2 / self.keyspaces_count
     }
 
-    /// Whether every keyspace can take `bytes` more before the process is full. This reads a file.
+    /// Whether every keyspace could grow by `bytes` before the process is full. This reads a file.
     pub(super) fn has_room(&self, bytes: u64) -> bool {
         let room = self.resident_bytes_max().saturating_sub((self.resident_bytes)());
         bytes < room / self.keyspaces_count
     }
 
-    /// See [`super::config::ReplicaConfig::buffer_bytes`].
+    /// The most bytes that any one buffer of a keyspace may hold now. See
+    /// [`super::config::ReplicaConfig::buffer_bytes`].
     pub(super) fn buffer_bytes(&self) -> u64 {
         let unused = self.limit_bytes().saturating_sub(self.measured_bytes.load(Ordering::Relaxed));
         let unit = self.free_bytes().min(unused) / MEMORY_BUFFER_DIVISOR;
@@ -201,7 +206,8 @@ impl MemoryLimit {
         with_waste(stored_bytes).saturating_add(others)
     }
 
-    /// The least limit under which a store takes writes, if `counted_bytes` is what it counts.
+    /// The lowest memory limit under which a store accepts writes. `counted_bytes` is the result of
+    /// [`MemoryLimit::counted_bytes`] for that store.
     #[must_use]
     pub fn least_bytes(counted_bytes: u64, budget_bytes: u64) -> u64 {
         let reserved = budget_bytes.saturating_add(MEMORY_PROCESS_BYTES).min(counted_bytes);
@@ -235,7 +241,8 @@ impl MemoryGuard {
         }
     }
 
-    /// Checks a write of `cost_bytes`, which follows proposals of `pending_bytes`.
+    /// Checks that there is memory for a write of `cost_bytes`, after the pending proposals of
+    /// `pending_bytes`.
     pub(crate) fn admit(&self, cost_bytes: u64, pending_bytes: u64) -> Result<(), Shortage> {
         if self.is_full_with(cost_bytes + pending_bytes) {
             return Err(Shortage::Stores);
@@ -248,7 +255,8 @@ impl MemoryGuard {
         }
     }
 
-    /// Like `is_process_full` with `extra_bytes` more, but looks only after enough writes.
+    /// Like `is_process_full` with `extra_bytes` more. To stay cheap, it measures the process only
+    /// after enough bytes were written, and returns false until then.
     #[inline]
     pub(crate) fn is_exhausted_with(&self, extra_bytes: u64) -> bool {
         if self.unsampled_bytes.get() < MEMORY_SAMPLE_BYTES {
@@ -267,11 +275,12 @@ impl MemoryGuard {
         self.applied_bytes.update(|bytes| bytes + cost_bytes);
     }
 
-    /// Reports the size of the state. Only commands that added data can make it a shortage, so that
-    /// deletes and restarts do not raise the alarm again.
+    /// Reports the size of the state, and checks for a shortage. It returns one only if the applied
+    /// commands added data, so that deletes and restarts do not raise the alarm again.
     pub(crate) fn after_apply(&self, state: &mut State) -> Result<(), Shortage> {
         if !state.is_loaded() {
-            // Its memory stays set aside for the snapshot.
+            // The keys were freed to make room for a snapshot. Keep the old size reported, so that
+            // the memory stays reserved for it.
             return Ok(());
         }
         let removable = state.mvcc.removable_bytes();
@@ -286,15 +295,17 @@ impl MemoryGuard {
         if applied > 0 { self.admit(0, 0) } else { Ok(()) }
     }
 
-    /// Whether `state` has shrunk so far that it needs a checkpoint. A restart takes each keyspace
-    /// through its peak, whose memory another one may have by now.
+    /// Whether `state` has shrunk so far that it needs a checkpoint. A restart replays each
+    /// keyspace through its peak size since the last checkpoint, and another keyspace may be using
+    /// that memory by now.
     pub(crate) fn needs_checkpoint(&self, state: &State) -> bool {
         let (limit, stored) = (&self.limit, state.stored_bytes());
         let surplus = with_waste(state.peak_bytes.saturating_sub(stored));
         update(&limit.surpluses_bytes, &self.surplus_bytes, surplus);
         let peaks = limit.stores_bytes.load(Ordering::Relaxed)
             + limit.surpluses_bytes.load(Ordering::Relaxed);
-        // A cheap checkpoint does not wait for the other keyspace, which could grow meanwhile.
+        // If the checkpoint is cheap, write it even before the peaks exceed the limit, because
+        // another keyspace could grow while it is being written.
         surplus > limit.margin_bytes() / limit.keyspaces_count
             && (peaks > limit.stores_bytes_max() || surplus > stored / 2)
     }
@@ -304,13 +315,14 @@ impl MemoryGuard {
         self.limit.is_process_full()
     }
 
-    /// Whether the process has also used half of the margin that is left then. This reads a file.
+    /// Whether the process is so close to its limit that half of the margin above the NOSPACE
+    /// threshold is used up too. This reads a file.
     pub(crate) fn is_process_critical(&self) -> bool {
         (self.limit.resident_bytes)() + self.limit.margin_bytes() / 2 >= self.limit.limit_bytes()
     }
 
-    /// Whether `extra_bytes` more would take the stores clearly beyond their part, and also make
-    /// the process short. Only the latter reads a file.
+    /// Whether `extra_bytes` more would take the stores clearly beyond their portion of the limit,
+    /// and would also make the whole process short of memory. Only the second check reads a file.
     pub(crate) fn is_overfull(&self, extra_bytes: u64) -> bool {
         let limit = &self.limit;
         let stores = limit.stores_bytes.load(Ordering::Relaxed);
@@ -318,8 +330,9 @@ impl MemoryGuard {
             && limit.measure() + extra_bytes >= limit.resident_bytes_max()
     }
 
-    /// Whether another keyspace is still loading, and may need the memory by which this one has
-    /// grown since the start, with `extra_bytes`. A load cannot wait, but a catch-up can.
+    /// Whether this keyspace must stop growing because another one is still loading, and may need
+    /// the memory that this one has taken since the start, plus `extra_bytes`. A load cannot wait,
+    /// but a catch-up can.
     pub(crate) fn must_await_loads(&self, extra_bytes: u64) -> bool {
         let (limit, reported) = (&self.limit, self.reported_bytes.get());
         let grown = self.loaded_bytes.get().map_or(0, |loaded| reported.saturating_sub(*loaded));
@@ -333,7 +346,7 @@ impl MemoryGuard {
         self.limit.resident_bytes_max().saturating_sub(others).max(own)
     }
 
-    /// Whether the stores would exceed their part with `stored_bytes` more.
+    /// Whether the stores would exceed their portion of the limit with `stored_bytes` more.
     pub(crate) fn is_full_with(&self, stored_bytes: u64) -> bool {
         let stores = self.limit.stores_bytes.load(Ordering::Relaxed);
         stores + with_waste(stored_bytes) >= self.limit.stores_bytes_max()
@@ -348,8 +361,8 @@ impl MemoryGuard {
         ]
     }
 
-    /// Whether the process takes more than the stores' sizes explain. That cannot be told while it
-    /// keeps freed memory.
+    /// Whether the process uses more memory than the stores' sizes explain. False while the
+    /// allocator deliberately keeps freed memory, because that looks the same.
     pub(crate) fn is_fragmented(&self) -> bool {
         let [(stores, _), (resident, _)] = self.usage();
         resident > stores + MEMORY_PROCESS_BYTES && !self.limit.keeps_freed.load(Ordering::Relaxed)
@@ -394,7 +407,8 @@ impl Drop for MemoryGuard {
     }
 }
 
-/// Replaces one replica's part of a sum.
+/// Updates a sum over all replicas, by replacing the value that one replica last `reported` with
+/// `value`.
 fn update(sum: &AtomicU64, reported: &Cell<u64>, value: u64) {
     let change = value.wrapping_sub(reported.replace(value));
     if change != 0 {

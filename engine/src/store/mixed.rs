@@ -1,9 +1,10 @@
 //! Refuses the starts that would be unsafe in a mixed cluster, where other members may run etcd.
 //!
-//! Ringbolt recovers from lost writes through the amnesia rule and the revision fence, and etcd has
-//! neither. So a member whose log is in etcd's format syncs every write, and must be replaced if it
-//! has lost any. This module also defines what the file `members` records about the mixed mode, and
-//! the small files that such a member keeps beside it.
+//! Ringbolt recovers from lost writes through the amnesia rule (no vote until a leader has caught
+//! the member up) and the revision fence (a jump of the revision). etcd has neither. So a member
+//! whose log is in etcd's format syncs every write, and must be replaced if it has lost any. This
+//! module also defines what the file `members` records about the mixed mode, and the small files
+//! that such a member keeps beside it.
 
 use std::path::Path;
 use std::time::Duration;
@@ -27,12 +28,15 @@ pub const KEYSPACES_REFUSED: &str = "etcd has only one keyspace, and this cluste
 
 /// The file that holds etcd's database while it is received as a snapshot.
 pub(crate) const SPOOL_FILE: &str = "etcd-snapshot";
-/// Holds the memory limit, in decimal, under which such a snapshot did not fit.
+/// The file that records, in decimal, the memory limit under which a snapshot from etcd did not
+/// fit.
 pub(crate) const TOO_LARGE_FILE: &str = "etcd-snapshot.too-large";
-/// Its time is that of the last costly hash of an etcd member that was equal.
+/// The file whose modification time tells when an etcd member last computed a costly hash for this
+/// member, and the hashes were equal.
 const COMPARED_FILE: &str = "members.compared";
 
-/// Whose format the log has, and what that allows. `MemberRecord` owns it while a replica runs.
+/// Whether the log is in Ringbolt's format or in etcd's, and what that allows. `MemberRecord` owns
+/// it while a replica runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LogFormat {
     Native,
@@ -40,7 +44,8 @@ pub(crate) enum LogFormat {
 }
 
 impl LogFormat {
-    /// Whether a member that has lost entries may get them back under the amnesia rule.
+    /// Whether a member that has lost entries may get them back from the leader, without voting
+    /// meanwhile.
     pub(crate) fn may_repair_itself(self) -> bool {
         self == LogFormat::Native
     }
@@ -60,28 +65,30 @@ impl LogFormat {
         self == LogFormat::Native
     }
 
-    /// Whether a leader may append `entry` for a follower.
+    /// Whether a leader may append `entry`, which a follower has forwarded.
     pub(crate) fn may_append(self, entry: &LogEntry) -> bool {
         self == LogFormat::Native
             || matches!(entry.form, Form::Etcd(_) | Form::Whole(Command::Finish))
     }
 }
 
-/// A member's record of the mixed mode.
+/// What the file `members` records about the mixed mode, in which etcd can be a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MixedRecord {
-    /// The member has not applied the end of that mode.
+    /// The cluster is mixed: this member has not applied the entry that finishes the move from
+    /// etcd.
     pub is_on: bool,
     /// Some member has linked to etcd since the conversion. This is never cleared.
     pub has_met_etcd: bool,
-    /// A majority had other keys, and none has had this member's since.
+    /// A majority had different keys than this member, and no majority has matched them since.
     pub has_differed: bool,
-    /// The last start's `--max-learners`, which decides what an entry of etcd does.
+    /// The last start's `--max-learners`. The effect of etcd's entry that adds a learner depends on
+    /// it.
     pub max_learners: u32,
 }
 
 impl MixedRecord {
-    /// Records the flag of this start.
+    /// Records `--max-learners` of this start.
     pub(super) fn set_max_learners(&mut self, count: usize) {
         self.max_learners = u32::try_from(count).unwrap_or(u32::MAX);
     }
@@ -145,7 +152,8 @@ pub(crate) async fn note_compared(io: &Io, directory: &Path, are_equal: bool) {
     };
 }
 
-/// Whether an earlier run has written that file lately.
+/// Whether an earlier process has written [`COMPARED_FILE`] recently, so that etcd can be spared
+/// another costly hash.
 pub(crate) async fn was_compared(io: &Io, directory: &Path) -> bool {
     is_newer(io, &directory.join(COMPARED_FILE), ETCD_HASH_LARGE_INTERVAL).await
 }
@@ -165,7 +173,8 @@ pub(crate) async fn note_too_large(io: &Io, config: &ReplicaConfig, is_so: bool)
     }
 }
 
-/// Whether a snapshot has lately not fitted under this memory limit, or a higher one.
+/// Whether a snapshot from etcd has recently failed to fit under this memory limit, or a higher
+/// one.
 pub(crate) async fn is_too_large(io: &Io, config: &ReplicaConfig) -> bool {
     let Some(limit) = &config.memory_limit else { return false };
     let path = config.directory.join(TOO_LARGE_FILE);

@@ -42,10 +42,10 @@
 //! - `store/member_file.rs`: the file `members`, by rename. Proof: the new one is synced, and its
 //!   member list is not older.
 //! - `store/set_aside.rs`, `move_files`: no data, because it only moves the files. A manifest
-//!   without segments is removed. Proof, one of three: a peer has this history's id, a fence above
-//!   this member's revision and no older member list; or a peer was converted from etcd at least
-//!   500 terms later; or the files are damaged, and every quorum has an intact voter of this
-//!   history that has applied the newest member list.
+//!   without segments is removed. Proof, one of three: a peer has this history's id, a revision
+//!   fence above this member's revision and no older member list; or a peer was converted from etcd
+//!   at least 500 terms later; or the files are damaged, and every quorum has an intact voter of
+//!   this history that has applied the newest member list.
 //! - `store/set_aside.rs`, `delete`: damaged files that were set aside. Proof: the WAL was damaged
 //!   and not missing, and the intact voters had this member's history id. The new data is durable,
 //!   is of the history that the folder's copy of `members` records, has the entry recorded there,

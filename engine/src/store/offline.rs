@@ -39,7 +39,7 @@ impl StorePaths {
         self.wal.as_ref().map_or(&self.directory, |separate| &separate.path)
     }
 
-    /// That directory, if it is a separate one.
+    /// The WAL's directory, if it is separate from the keyspace's.
     #[must_use]
     pub fn separate_wal(&self) -> Option<&Path> {
         self.wal.as_ref().map(|separate| separate.path.as_path())
@@ -92,8 +92,9 @@ impl NewStore {
         Ok(())
     }
 
-    /// The origin, which is the same on all members of the new cluster. A converted directory that
-    /// etcd has never led in is one that `etcdutl snapshot restore` has made.
+    /// How this store began, which is the same on all members of the new cluster. A converted
+    /// directory in which no etcd has ever been the leader was made by `etcdutl snapshot restore`,
+    /// and counts as a restore.
     fn origin(&self) -> Origin {
         let (state, hash) = (&self.state, self.state.rolling_hash());
         match self.entries.last().map_or(state.applied_term(), |entry| entry.term) {
@@ -178,7 +179,7 @@ pub struct OfflineStore {
     pub checkpoint: RaftIndex,
     /// All entries after the checkpoint. Those above `state` may be committed too.
     pub entries: Vec<Entry>,
-    /// Whether acknowledged writes may be missing, so that the next start commits a fence.
+    /// Whether acknowledged writes may be missing, so that the next start jumps the revision ahead.
     pub may_have_lost: bool,
     /// Whether the file `members` says that the member has yet to get lost data from its peers.
     pub is_recovering: bool,
@@ -227,7 +228,7 @@ impl OfflineStore {
         MemberFile::load(io, directory).await.as_ref().map(mixed_record)
     }
 
-    /// The caller closes the WAL.
+    /// Opens the WAL and loads the checkpoint, but applies no entry. The caller closes the WAL.
     async fn open(io: &Io, paths: &StorePaths) -> Result<(Self, Wal, Recovered), OpenError> {
         let (wal, mut recovered) = open_wal(io, paths, true).await?;
         let (identity, mut config) = (recovered.identity, StateConfig::default());

@@ -28,13 +28,14 @@ use crate::wal::{self, Checkpoint, Entry, Feed, Recovered, Wal, WalConfig, WalLo
 /// The state of a checkpoint, with some of the committed entries after it applied.
 pub(super) struct Preloaded {
     pub(super) state: State,
-    /// How long those entries took.
+    /// How long it took to apply those entries.
     pub(super) replay_time: Duration,
     /// The checkpoint, if there is one.
     base: Option<(Checkpoint, ClusterId)>,
 }
 
-/// Opens the keyspace's WAL. A state that comes with it is one of the recovered log.
+/// Opens the keyspace's WAL, and builds the state during the scan. The state is returned only if
+/// the recovered log confirms it.
 pub(super) async fn open(
     io: &Io,
     config: &ReplicaConfig,
@@ -64,7 +65,8 @@ pub(super) async fn open(
     let base = recovered.checkpoint.clone().map(|record| (record, recovered.identity.cluster_id));
     let built = built.filter(|built| built.base == base && feed.is_confirmed());
     if built.is_none() && has_cached_checkpoint {
-        // The WAL is already durable, and the direct load verifies every byte of the checkpoint.
+        // The cached checkpoint may be stale, so evict it. An error can be ignored: the WAL is
+        // already durable, and the direct load verifies every byte of the checkpoint.
         let _ = wal::distrust_cache(io, &config.directory).await;
     }
     Ok((wal, recovered, built))
@@ -108,7 +110,8 @@ async fn build(
         while worker.in_flight() < REPLAY_GROUPS_AHEAD
             && let Some(group) = feed.next().await
         {
-            // The rest is then applied after the scan has freed its memory.
+            // If memory is tight, stop the feed. The remaining entries are then applied after the
+            // scan has freed its memory.
             if config.memory_limit.as_ref().is_some_and(|it| !it.has_room(feed.growth_bytes())) {
                 feed.stop();
             } else {

@@ -47,7 +47,7 @@ pub struct LossReport {
     pub has_peers: bool,
 }
 
-/// What a keyspace's directory tells without the WAL.
+/// What the files in a keyspace's directory tell about it when the WAL is damaged.
 struct Remains {
     file: Option<MemberFile>,
     checkpoint: Option<Checkpoint>,
@@ -73,8 +73,9 @@ impl Remains {
         Remains { file, checkpoint, identity, revision: revision.unwrap_or_default() }
     }
 
-    /// The member that voted for `voted_for`. One that never had a peer votes for itself, and the
-    /// cluster id is derived from its id.
+    /// The identity of this member. If no file records it, it is derived from the WAL's last vote,
+    /// `voted_for`: a member that never had a peer votes for itself, and the cluster id is derived
+    /// from its id.
     fn identity(&self, voted_for: u64) -> Identity {
         let member_id = MemberId(voted_for);
         self.identity.unwrap_or(Identity { cluster_id: cluster_id(&[member_id]), member_id })
@@ -89,8 +90,9 @@ fn has_had_peers(file: &MemberFile) -> bool {
     !file.is_alone() || file.members.version > 0
 }
 
-/// `error`, or `Empty` if the damaged directory holds nothing that a start does not recreate. The
-/// WAL cannot tell that the file of a member which has always been alone is such a thing.
+/// Returns `error`, or `Empty` if the damaged directory holds only files that a start recreates.
+/// The WAL cannot decide this by itself, because it does not know that `members` is such a file if
+/// the member has always been alone.
 async fn explain(
     io: &Io,
     directory: &Path,
@@ -123,11 +125,12 @@ pub async fn accept_loss(
     repair(io, directory, config, &remains).await
 }
 
-/// Cuts a copy of a running member back to its last whole state, if that has all writes from before
-/// the copying (`wal/repair/copy.rs`). Anything else is left for the open to judge.
+/// Cuts a copy of a running member back to its last consistent state, if that state has all writes
+/// from before the copying (`wal/repair/copy.rs`). In any other case it does nothing, and leaves
+/// the verdict to the open.
 ///
 /// # Errors
-/// The repair has failed. The next one repeats it.
+/// The repair has failed. The next attempt repeats it.
 pub(super) async fn trim_copy(
     io: &Io,
     directory: &Path,
@@ -188,7 +191,8 @@ async fn repair(
     remains: &Remains,
 ) -> Result<(Wal, Recovered), wal::OpenError> {
     let (home, file) = (config.checkpoint_directory(directory), &remains.file);
-    // A member that has never had a peer needs no record of the loss besides its WAL's.
+    // Record the loss in the file `members` first. A member that has never had a peer needs only
+    // the WAL's own record of it.
     if let Some(file) = file.as_ref().filter(|it| has_had_peers(it) && it.phase != Phase::Barred) {
         let saved = MemberFile { phase: Phase::TermLost, ..file.clone() }.save(io, home).await;
         saved.map_err(|source| wal::OpenError::Io { file: home.join(MEMBER_FILE), source })?;

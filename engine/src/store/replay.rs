@@ -58,7 +58,7 @@ pub(super) async fn apply_group(
     state: &mut State,
     group: Vec<Decoded>,
 ) -> Result<(), (RaftIndex, String)> {
-    // This also submits the next reads, which the device serves meanwhile.
+    // Yielding also submits the next reads, which the device serves while this group is applied.
     io.yield_foreground().await;
     let mut slice_start = io.now();
     for (count, (index, term, logged)) in group.into_iter().enumerate() {
@@ -120,7 +120,8 @@ async fn remove_backlog(io: &Io, state: &mut State) {
     }
 }
 
-/// The log does not have the moves of the rebase, without which the store may not fit.
+/// Runs a rebase, which stores values as patches of better bases. The log does not record the
+/// earlier rebases, and without them the store may not fit in memory.
 async fn repeat_rebase(io: &Io, state: &mut State) {
     rebase::begin(&mut state.mvcc, rebase::Seeds::All);
     while (0..REBASE_STEPS_PER_SLICE_MAX)

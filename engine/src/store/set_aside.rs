@@ -39,7 +39,7 @@ fn is_data(name: &str) -> bool {
     wal::is_segment(name) || checkpoint::is_checkpoint(name)
 }
 
-/// The keyspace's directory, after its separate WAL directory if it has one.
+/// The separate WAL directory, if there is one, and then the keyspace's directory.
 fn directories(config: &ReplicaConfig) -> impl Iterator<Item = &Path> {
     config.wal_directory.iter().map(|wal| &*wal.path).chain([&*config.directory])
 }
@@ -98,7 +98,8 @@ pub(super) async fn move_files(
     require_room(io, config, replacement).await?;
     let folder = config.directory.join(&name);
     let moved = async {
-        // The folder here comes first, because it tells the next attempt which one is begun.
+        // Create the folder in the keyspace's directory first, because it tells the next attempt
+        // which folder was begun.
         create_folder(io, &config.directory, &name).await?;
         for directory in directories(config) {
             move_into(io, directory, &name).await?;
@@ -145,7 +146,8 @@ async fn has_data(io: &Io, config: &ReplicaConfig) -> io::Result<bool> {
     Ok(false)
 }
 
-/// The name of the folder, and whether an interrupted attempt has begun to fill it (AS1).
+/// Chooses the folder to move the files into. Returns its name, and whether an interrupted attempt
+/// has begun to fill it. A folder is never reused if a file in it would be replaced (AS1).
 async fn choose_folder(io: &Io, config: &ReplicaConfig) -> io::Result<(String, bool)> {
     let last = folders(io, config).await?.into_iter().map(|(number, _)| number).max().unwrap_or(0);
     let name = format!("{PREFIX}{last}");
@@ -159,8 +161,8 @@ async fn choose_folder(io: &Io, config: &ReplicaConfig) -> io::Result<(String, b
     Ok((if is_begun { name } else { format!("{PREFIX}{}", last.saturating_add(1)) }, is_begun))
 }
 
-/// What is missing to fetch `replacement` while the old files stay. Files that stay for good must
-/// also leave room for the next checkpoint.
+/// The error message if the disk has no room for `replacement` beside the old files. If those stay
+/// for good, there must also be room for the next checkpoint.
 async fn shortage(
     io: &Io,
     config: &ReplicaConfig,
@@ -209,7 +211,8 @@ async fn move_into(io: &Io, directory: &Path, name: &str) -> io::Result<()> {
     io.disk().sync_dir(directory).await
 }
 
-/// A manifest without segments, as in memory mode, holds no data.
+/// Removes the manifest of a WAL without segments, as in memory mode. It holds no data, so it need
+/// not be set aside.
 async fn remove_manifest(io: &Io, directory: &Path) -> io::Result<()> {
     match io.disk().remove(&directory.join(wal::MANIFEST_FILE)).await {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
@@ -229,7 +232,8 @@ pub(crate) async fn held_by_peers(io: &Io, config: &ReplicaConfig) -> io::Result
     Ok(held)
 }
 
-/// Leaves a folder of `held_by_peers` to the operator, because the peers lack some of it after all.
+/// Keeps a folder from `held_by_peers` for the operator instead of deleting it, because the peers
+/// lack some of its data after all.
 pub(crate) async fn keep(io: &Io, config: &ReplicaConfig, name: &str) -> io::Result<()> {
     let folder = config.directory.join(name);
     io.disk().remove(&folder.join(HELD_BY_PEERS)).await?;

@@ -34,12 +34,12 @@ use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Run, Wal};
 /// A keyspace as it was found on disk.
 pub(crate) struct Restored {
     pub(crate) wal: Wal,
-    /// Its entries are those that are not applied.
+    /// Its `entries` are only those that are not applied to `state`.
     pub(crate) recovered: Recovered,
     pub(crate) state: State,
     pub(crate) history: Option<WalTerms>,
     pub(crate) file: MemberFile,
-    /// The file as it is on disk.
+    /// The file `members` as it is on disk, which may be older than `file`.
     pub(crate) saved: Option<MemberFile>,
     pub(crate) is_slow_replay: bool,
 }
@@ -113,15 +113,17 @@ async fn begin_repair(
         return Err(OpenError::Bootstrap(mixed::replace_member(&cause, file.identity.member_id)));
     }
     if config.cluster.bootstrap != Bootstrap::Follow {
-        // This wait has no end without a quorum, and must not keep a peer from being forced.
+        // The wait below never ends without a quorum. Answer peers with `Absent` meanwhile, because
+        // `Later` would make them refuse `--force-new-cluster`.
         network.absence.set(Refusal::Absent);
     }
     let mut replacement = bootstrap::wait_for_intact_peers(io, network, file, &error).await?;
-    // A missing WAL may be a missing mount, which is of no use without its checkpoint.
+    // If the WAL is missing, keep the set-aside files for good. Its volume may just not be mounted,
+    // and the WAL would be of no use without its checkpoint.
     replacement.is_held_by_peers &= Wal::exists(io, config.wal_path()).await.unwrap_or(false);
     tracing::warn!(error = cause, "this member's data is damaged; repairing it from its peers");
     if let Some(wal) = wal {
-        // Its files are set aside next, whatever state they are in.
+        // An error can be ignored: the WAL's files are set aside next, whatever state they are in.
         let _ = wal.close().await;
     }
     set_aside::require_room(io, config, replacement).await?;
@@ -150,7 +152,8 @@ async fn prepare(
         Phase::Barred if !is_forced => {
             return Err(OpenError::Bootstrap(advice::counted_elsewhere(None)));
         }
-        // With the flag, the operator has chosen this member's data.
+        // With `--force-new-cluster`, the operator has chosen this member's data, so it is not set
+        // aside.
         Phase::SettingAside(replacement) if !is_forced => {
             let folder = set_aside::move_files(io, config, file, replacement).await?;
             if let Some(name) = folder.filter(|_| planted::is(Planted::DivergedMemberDeletes)) {
@@ -164,7 +167,8 @@ async fn prepare(
     let is_new = matches!(file.phase, Phase::Founding | Phase::Joining | Phase::Rejoining);
     let exists = Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)?;
     if !exists && !is_new && file.is_alone() {
-        // Memory mode has no data to lose. Any other WAL can be rebuilt from its segments.
+        // Memory mode has no data to lose, so its WAL is created anew. Any other WAL can be rebuilt
+        // from its segments, so report it as corrupt.
         let manifest = config.wal_path().join(wal::MANIFEST_FILE);
         return match config.mode {
             Mode::Memory => Ok(Some(file.identity)),
@@ -174,7 +178,8 @@ async fn prepare(
     Ok((is_new && !exists).then_some(file.identity))
 }
 
-/// For a keyspace without any member list. If it had peers, it must not start alone.
+/// Fails if the file `members` exists but could not be read. It is called when nothing else has
+/// given a member list: a member that may have had peers must not start alone.
 async fn refuse_unreadable_member_file(io: &Io, config: &ReplicaConfig) -> Result<(), OpenError> {
     let path = config.directory.join(MEMBER_FILE);
     if !io.disk().size(&path).await.is_ok_and(|size| size.is_some()) {
@@ -210,7 +215,8 @@ async fn save(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> Result<(), 
     saved.await.map_err(|source| OpenError::Wal(wal::OpenError::Io { file: path, source }))
 }
 
-/// An error comes with the WAL if that was opened.
+/// Opens the WAL, loads the checkpoint and replays the committed entries. If that fails after the
+/// WAL was opened, the WAL is returned with the error.
 async fn open_and_replay(
     io: &Io,
     config: &ReplicaConfig,
@@ -247,7 +253,8 @@ async fn open_and_replay(
         }
         settle_history(&state, &recovered, &mut file)?;
         let mut late = None;
-        // Without the file `members`, only the replay has told who the peers are.
+        // Without the file `members`, the peers are known only after the replay, so
+        // `--force-new-cluster` can consult them only now.
         let is_default = config.cluster.bootstrap != Bootstrap::Follow;
         if is_forced && is_default && stored.is_none() && !file.is_alone() {
             copy::check(io, config, network, Some(&file)).await;
@@ -262,7 +269,8 @@ async fn open_and_replay(
             mixed::check_intact(&file, &recovered)?;
         }
         settle(&recovered, &mut file)?;
-        // A member that has always been alone must start on a full disk, so its replica saves.
+        // A member that has always been alone must be able to start on a full disk, so it leaves
+        // saving the file to the running replica.
         let mut saved = stored.cloned();
         let has_had_peers = stored.is_some() && file.members.version > 0;
         let is_urgent = !file.is_alone() || has_had_peers || is_forced;
@@ -280,8 +288,8 @@ async fn open_and_replay(
     }
 }
 
-/// Writes and applies the first entry of a new cluster, which is the same on every founder.
-/// Returns the history of a log with only that entry.
+/// Writes and applies the first entry of a new cluster, which is the same on every founder. Returns
+/// the terms of a log with only that entry.
 async fn seed(
     wal: &Wal,
     state: &mut State,
@@ -318,7 +326,8 @@ pub(crate) async fn replay_committed(
         recovered.hard_state.commit = commit;
         replay(io, wal, state, recovered).await?;
         file.learn(&state.members);
-        // What a sole voter has stored is committed, up to the change that may end its being alone.
+        // All that a sole voter has stored is committed, but only up to the next membership change,
+        // which may add a voter.
         known = changes.iter().copied().chain(last).find(|index| *index > commit);
         if known.is_none() || !file.is_sole_voter() {
             return Ok(());
@@ -326,13 +335,14 @@ pub(crate) async fn replay_committed(
     }
 }
 
-/// Whether the log has no entry of a leader, and is not known to have had one.
+/// Whether the log has no entry from a leader, and no sign that it ever had one.
 fn is_blank(recovered: &Recovered) -> bool {
     let has_led = recovered.log.runs().any(|run| run.term > Term(1));
     !has_led && recovered.checkpoint.is_none() && !recovered.may_have_lost()
 }
 
-/// A member of the default keyspace that has never had data has nothing to force a cluster from.
+/// Whether `--force-new-cluster` is ignored, which is then logged. A member of the default keyspace
+/// that has never had data has nothing to force a cluster from.
 fn ignores_force(config: &ReplicaConfig, recovered: &Recovered, file: &MemberFile) -> bool {
     let is_default = config.cluster.bootstrap != Bootstrap::Follow;
     let is_ignored = is_default && !file.is_alone() && is_blank(recovered);
@@ -342,8 +352,8 @@ fn ignores_force(config: &ReplicaConfig, recovered: &Recovered, file: &MemberFil
     is_ignored
 }
 
-/// Brings the mixed mode in `file` up to that of the replayed `state`. Without a stored file, etcd
-/// may have been met.
+/// Updates the mixed mode in `file` from the replayed `state`. If the file was missing, assumes
+/// that etcd has been a member.
 fn settle_mixed(config: &ReplicaConfig, state: &State, is_stored: bool, file: &mut MemberFile) {
     if !is_stored && state.is_mixed() {
         (file.mixed.is_on, file.mixed.has_met_etcd) = (true, true);
@@ -355,7 +365,8 @@ fn settle_mixed(config: &ReplicaConfig, state: &State, is_stored: bool, file: &m
     }
 }
 
-/// Brings the history in `file` up to that of the replayed `state`.
+/// Updates the history id and the origin in `file` from the replayed `state`. Fails if the two
+/// belong to different stores.
 fn settle_history(
     state: &State,
     recovered: &Recovered,
@@ -363,7 +374,8 @@ fn settle_history(
 ) -> Result<(), OpenError> {
     match (file.history, state.history) {
         (None, Some(_)) => file.history = state.history,
-        // The log has the histories that a forced one comes from, too.
+        // After `--force-new-cluster` the ids may differ, because the log still has those of the
+        // earlier histories.
         (Some(own), Some(applied)) if own != applied && !matches!(own.origin, Origin::Force(_)) => {
             return Err(OpenError::Config(format!(
                 "the file {MEMBER_FILE} is of history {own}, and the WAL of {applied}; the \
@@ -384,7 +396,8 @@ fn settle_history(
     Ok(())
 }
 
-/// Decides the phase for this run.
+/// Checks that the member list includes this member, and decides the phase in which the replica
+/// starts.
 fn settle(recovered: &Recovered, file: &mut MemberFile) -> Result<(), OpenError> {
     let own = file.identity.member_id;
     if !file.members.is_empty() && file.members.get(own).is_none() && !file.members.is_removed(own)
@@ -401,8 +414,8 @@ fn settle(recovered: &Recovered, file: &mut MemberFile) -> Result<(), OpenError>
         _ => Phase::Member,
     };
     if file.is_sole_voter() {
-        // It commits a fence by itself. No peer tells it its term, and a learner must never see the
-        // same term twice.
+        // A sole voter recovers by committing a revision fence itself. No peer can tell it its lost
+        // term, so skip far ahead: a learner must never see the same term twice.
         file.term +=
             if file.phase == Phase::TermLost && file.members.version > 0 { TERM_JUMP } else { 0 };
         file.phase = Phase::Member;
@@ -410,7 +423,8 @@ fn settle(recovered: &Recovered, file: &mut MemberFile) -> Result<(), OpenError>
     Ok(())
 }
 
-/// More terms than a sole voter starts between two writes of the file `members`.
+/// How far a sole voter advances its term after losing it: more terms than it can start between two
+/// writes of the file `members`.
 const TERM_JUMP: u64 = 1024;
 
 /// Removes compacted history while the store is near its quota. Replayed history counts against the
@@ -451,7 +465,8 @@ async fn open_wal(
         .sync_dir(directory)
         .await
         .map_err(|source| OpenError::Wal(wal::OpenError::Io { file: directory.into(), source }))?;
-    // Boxed, because it holds several states, which every caller would copy over its stack.
+    // Boxed, because this future holds several states, which every caller would copy over its
+    // stack.
     match Box::pin(preload::open(io, config, wal_config.clone(), state_config(config))).await {
         Ok(opened) => Ok(opened),
         Err(error) => Err(super::repair::classify(io, directory, wal_config, error).await),
@@ -467,7 +482,8 @@ async fn load_state(
     preloaded: Option<Preloaded>,
 ) -> Result<State, OpenError> {
     let (directory, fresh) = (&config.directory, state_config(config));
-    // A member with peers may have written a leader's snapshot, and not yet its record.
+    // Skip the check for a member with peers and no separate WAL directory. Its checkpoint may be a
+    // leader's snapshot whose record was not yet in the WAL.
     if config.wal_directory.is_some() || file.is_alone() {
         refuse_stale_wal(io, directory, config.wal_path(), recovered).await?;
     }
@@ -483,15 +499,17 @@ async fn load_state(
     Ok(state)
 }
 
-/// A WAL can be restored from a copy without the checkpoints. Starting from it would drop
-/// acknowledged writes and then delete the checkpoint that holds them.
+/// Fails if a checkpoint is ahead of the WAL, as when only the WAL was restored from a copy.
+/// Starting from that WAL would drop acknowledged writes and then delete the checkpoint that holds
+/// them.
 pub(super) async fn refuse_stale_wal(
     io: &Io,
     directory: &Path,
     wal: &Path,
     recovered: &Recovered,
 ) -> Result<(), OpenError> {
-    // After a known loss a checkpoint may be ahead of the WAL, and the fence tells the clients.
+    // After a known loss a checkpoint may be ahead of the WAL. The jump of the revision then tells
+    // the clients.
     if recovered.may_have_lost() {
         return Ok(());
     }
