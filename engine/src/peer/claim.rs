@@ -23,15 +23,17 @@ use crate::state::history::Mark;
 use crate::state::{History, Origin};
 use crate::types::{HistoryId, Revision};
 
-/// The default is what a release without history ids stands for.
+/// What a member tells its peers about its history and its log. The default value stands for a peer
+/// whose release has no history ids.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) origin: Origin,
     /// The history whose id is known to be committed.
     pub(crate) history: Option<History>,
-    /// Without one, the history whose entry is in the log and not applied.
+    /// If `history` is `None`, the history whose id is in a log entry that is not applied yet.
     pub(crate) proposed: Option<History>,
-    /// In another keyspace than `default`, the history of that one in this process, if known.
+    /// In a keyspace other than `default`, the history id of `default` in the same process, if
+    /// known.
     pub(crate) parent: Option<HistoryId>,
     pub(crate) applied: Mark,
     pub(crate) revision: Revision,
@@ -44,14 +46,15 @@ pub(crate) struct Claim {
     pub(crate) store_bytes: u64,
     /// The version of the newest member list that the member knows.
     pub(crate) members_version: u64,
-    /// Whether its state is established and has that list.
+    /// Whether the member's state is fully set up, and has applied the list of `members_version`.
     pub(crate) has_applied_members: bool,
     pub(crate) is_recovering: bool,
     pub(crate) is_leader: bool,
 }
 
 impl Claim {
-    /// Whether the ids, or else the origins, allow that both members are of one history.
+    /// Whether both members may belong to the same history, judging by their history ids or, where
+    /// one is missing, by how their stores began.
     pub(crate) fn agrees_with(&self, other: &Claim) -> bool {
         if !other.may_have_parent(self.parent) {
             return false;
@@ -71,15 +74,17 @@ impl Claim {
         }
     }
 
-    /// Whether the member's default keyspace may be of the history `parent`.
+    /// Whether this member's default keyspace may belong to the history `parent`. True if either id
+    /// is unknown.
     pub(crate) fn may_have_parent(&self, parent: Option<HistoryId>) -> bool {
         self.parent.zip(parent).is_none_or(|(own, parent)| own == parent)
     }
 
-    /// Whether this member, which has no id, may get the entries of `history`.
+    /// Whether this member, which has no history id yet, may receive the entries of `history`.
     fn may_enter(&self, history: History) -> bool {
         let has_origin = match (history.origin, self.origin) {
-            // An entry of etcd from a later term shows a later conversion.
+            // If this member has an entry of etcd from a later term, it was converted later than
+            // that history.
             (Origin::Upgrade | Origin::Conversion(_), Origin::Conversion(last)) => {
                 last <= history.term
             }
@@ -89,7 +94,8 @@ impl Claim {
         self.holds(history) || (has_origin && !self.is_rival_of(history))
     }
 
-    /// A term has one leader, so two ids from one term are of two histories.
+    /// Whether this member's log proposes a different history id in the same term as `history`. A
+    /// term has one leader, so the two are different histories.
     fn is_rival_of(&self, history: History) -> bool {
         self.proposed.is_some_and(|own| own.term == history.term && own.id != history.id)
     }
@@ -99,23 +105,26 @@ impl Claim {
         self.history.or(self.proposed).is_some_and(|own| own.id == history.id)
     }
 
-    /// Whether the member may be the leader of `history`. Every later leader has the id's entry.
-    /// An id from an upgrade may also be proposed again by a leader that has lost it.
+    /// Whether this member may be the leader of `history`. Every leader has the entry with the
+    /// history's id. The exception is an id from an upgrade, which a leader that has lost it may
+    /// propose again.
     pub(crate) fn may_lead(&self, history: History) -> bool {
         let is_unnamed = self.history.is_none() && self.origin == Origin::Upgrade;
         self.holds(history) || (is_unnamed && history.origin == Origin::Upgrade)
     }
 
-    /// Whether `other`, which differs from this member, is its own history after a fence. A member
-    /// that was started from an old copy and has fenced by itself has an older member list.
+    /// Whether `other`, whose log differs from this member's, has continued the same history after
+    /// a loss, with a revision fence above this member's revision. The check of the member list
+    /// rules out a peer that was started from an old copy and has fenced by itself.
     pub(crate) fn is_fenced_by(&self, other: &Claim) -> bool {
         self.history.is_some_and(|own| other.history.is_some_and(|theirs| own.id == theirs.id))
             && other.fenced > self.revision
             && other.members_version >= self.members_version
     }
 
-    /// Whether `other` was converted after the conversion of this member was undone on a quorum.
-    /// The undo raised their term by a margin, of which this member may have used a part.
+    /// Whether a quorum has gone back to etcd since this member was converted, and `other` was then
+    /// converted again. Going back raises the term by a margin. Only half of it is required,
+    /// because this member's own term may have risen too.
     pub(crate) fn is_reconverted_by(&self, other: &Claim) -> bool {
         let is_conversion = |origin| matches!(origin, Origin::Conversion(_));
         let later = self.log_end.0.saturating_add(ETCD_TERM_MARGIN / 2);
@@ -128,12 +137,13 @@ impl Claim {
         self.agrees_with(other) && self.log_end.1 < other.held
     }
 
-    /// The entries after the applied one. Each may be an acknowledged write that `revision` lacks.
+    /// The number of entries after the applied one. Each may be an acknowledged write that
+    /// `revision` lacks.
     pub(crate) fn unapplied(&self) -> u64 {
         self.log_end.1.saturating_sub(self.applied.index.0)
     }
 
-    /// The history for a message.
+    /// Describes this member's history, for a log message.
     pub(crate) fn describe(&self) -> String {
         let unnamed = || format!("without an id ({})", self.origin.name());
         self.history.map_or_else(unnamed, |history| history.to_string())
@@ -188,7 +198,8 @@ mod tests {
         Claim { origin, ..Claim::default() }
     }
 
-    /// Both sides must come to the same verdict.
+    /// A member without a history id is compared by its origin. Both sides must come to the same
+    /// verdict.
     #[test]
     fn a_member_without_an_id_needs_the_origin() {
         use Origin::{Conversion, Force, Founding, Restore, Upgrade};

@@ -66,7 +66,8 @@ const REASONS: [Reason; 15] = [
 
 /// Builds a frame from copied fields and shared payloads.
 struct Encoder {
-    /// The buffer that starts with the header, once a shared payload has followed it.
+    /// The first buffer, which starts with the header. It is set once a shared payload has been
+    /// added after it.
     head: Option<BytesMut>,
     done: Vec<Bytes>,
     out: BytesMut,
@@ -132,7 +133,7 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
                 }
             }
         }
-        // Release 0.3.0 sends a random number here.
+        // A 0 asks for `Info::run`. Release 0.3.0 sends a random number here, which does not.
         Frame::Query(wants_run) => to.words(2, wants_run.then_some(0).as_slice()),
         Frame::Attach(link_id) => to.words(16, &[*link_id]),
         Frame::Ping => to.words(17, &[]),
@@ -239,7 +240,8 @@ fn put_status(to: &mut Encoder, status: &Status) {
             to.out.put_slice(&additions);
             return to.out.put_u32_le(status.write_time.as_micros().try_into().unwrap_or(u32::MAX));
         }
-        // Those at the end are left out if their absence means the same.
+        // Leave out the trailing additions whose value equals what a reader assumes in their
+        // absence.
         let last = additions.iter().zip([2, 0, 0, 0]).rposition(|(byte, absent)| *byte != absent);
         to.out.put_slice(&additions[..last.map_or(0, |last| last + 1)]);
     }
@@ -329,7 +331,7 @@ fn take_claim(from: &mut Reader<'_>) -> Result<Option<Claim>, String> {
     take_addition(from, Claim::decode)
 }
 
-/// A field that the frames of earlier releases end before.
+/// Reads a trailing field that a later release has added. `None` if the frame ends before it.
 fn take_addition<'a, T>(
     from: &mut Reader<'a>,
     take: impl FnOnce(&mut Reader<'a>) -> Result<T, String>,
@@ -401,7 +403,8 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
     Ok(status)
 }
 
-/// 1 or 0 while the cluster is mixed. Otherwise it is absent, or 2 if more fields follow.
+/// Reads `has_met_etcd`. The byte is 1 or 0 while the cluster is mixed. Otherwise it is absent, or
+/// 2 if more fields follow.
 fn take_has_met_etcd(from: &mut Reader<'_>) -> Result<Option<bool>, String> {
     let byte = take_addition(from, Reader::u8)?;
     Ok(byte.filter(|byte| *byte <= 1).map(|byte| byte == 1))

@@ -15,17 +15,19 @@ use crate::wal::{Identity, Mode};
 
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Frame {
-    /// Opens a link or a snapshot transfer, and accepts it.
+    /// Opens a link or a snapshot transfer. The acceptor replies with a `Hello` of its own.
     Hello(Hello),
     /// Asks for `Info`. The sender need not be a member. Only `true` asks for `Info::run`, which
     /// an earlier release could not read.
     Query(bool),
     Info(Info),
-    /// Opens the data connection of the link with this id, and accepts it.
+    /// Opens the data connection of the link with this id. The acceptor replies with the same
+    /// frame.
     Attach(u64),
-    /// Keeps a data connection from being silent.
+    /// Keeps an idle data connection from being closed as silent.
     Ping,
-    /// Ends a handshake, with a text for the dialer's log, and the claim that it is foreign to.
+    /// Ends a handshake, with a text for the dialer's log. Within one cluster it also has the
+    /// refuser's claim, so that the dialer can see how their histories differ.
     Refusal(Refusal, String, Option<Claim>),
     Raft(Message),
     Status(Status),
@@ -46,7 +48,7 @@ pub(crate) enum Frame {
         /// The sender's term; `None` while it recovers, and from releases up to 0.3.0.
         term: Option<u64>,
     },
-    /// The seconds for that request; `None` if the recipient should ask again.
+    /// The lease's seconds for the request with this id; `None` if the recipient should ask again.
     LeaseResponse(u64, Option<i64>),
     /// Starts a snapshot from the leader of a term.
     SnapshotStart(u64, Header),
@@ -67,7 +69,8 @@ pub(crate) struct Hello {
     /// The sender has never received an entry, and does not know of a loss.
     pub(crate) is_blank: bool,
     pub(crate) is_snapshot: bool,
-    /// `None` from a release without history ids, as in the other frames.
+    /// The sender's history and the end of its log. `None` from a release without history ids, as
+    /// in the other frames.
     pub(crate) claim: Option<Claim>,
     /// The name that `to` has published in the sender's cluster; empty for none.
     pub(crate) to_name: String,
@@ -86,13 +89,13 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
-    /// The sender's `Info::run`.
+    /// The id of the sender's process, if its release also reports that id in `Info::run`.
     pub(super) fn told_run(&self) -> Option<u64> {
         self.advertised.as_ref().map(|_| self.run)
     }
 
-    /// Whether the sender takes a link only if it is dialed: a marked copy, or a run of release
-    /// 0.3.0 that has not reached its own URL.
+    /// Whether the sender may get a link only by being dialed. It is marked as a copy, or it runs
+    /// release 0.3.0 and has not reached itself at its own URL.
     pub(super) fn is_copy(&self) -> bool {
         self.peer_urls.as_ref().is_some_and(Vec::is_empty)
     }
@@ -102,16 +105,17 @@ impl Hello {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Info {
     pub(crate) identity: Identity,
-    /// `None` from etcd, and from releases up to 0.3.0.
+    /// Identifies the member's process. `None` from etcd, and from releases up to 0.3.0.
     pub(crate) run: Option<u64>,
     /// The member holds everything that it has acknowledged.
     pub(crate) is_intact: bool,
     pub(crate) entry_bytes_max: u64,
     pub(crate) members: Members,
     pub(crate) claim: Option<Claim>,
-    /// `None` unless the cluster is mixed, as in `Status`.
+    /// Whether some member has linked to etcd; `None` unless the cluster is mixed, as in `Status`.
     pub(crate) has_met_etcd: Option<bool>,
-    /// The last entry of its log that only a follower may have committed.
+    /// The index of the last entry that a follower may have committed by itself, although this
+    /// member does not know it to be committed.
     pub(crate) in_doubt: Option<u64>,
     /// The member runs Ringbolt, but could be asked only in HTTP. Only its identity and members
     /// are known then; the other fields are those of an etcd. This is not sent.
@@ -131,13 +135,15 @@ pub(crate) enum Refusal {
     Removed = 3,
     /// The dialer has lost the data of a member that had started.
     Wiped = 4,
-    /// The two members are of different histories. Only for a dialer that has sent a claim.
+    /// The two members have different histories. Sent only to a dialer whose hello had a claim.
     Foreign = 5,
-    /// The dialer lacks entries that it has acknowledged. Only for one that has sent a claim.
+    /// The dialer lacks entries that it has acknowledged. Sent only to a dialer whose hello had a
+    /// claim.
     WentBack = 6,
     /// The acceptor has lost this keyspace, and agrees that it is founded again.
     Empty = 7,
-    /// Another run answers at the dialer's peer URL.
+    /// Another process answers at the dialer's peer URL, so the dialer runs on a copy of the data
+    /// directory.
     Copy = 8,
 }
 
@@ -156,13 +162,15 @@ pub(crate) struct Status {
     /// The sender's etcd version, as `X.Y.0`.
     pub(crate) version: String,
     pub(crate) claim: Option<Claim>,
-    /// The default for a release that does not tell.
+    /// The state of the sender's disk. It has the default value if the sender's release does not
+    /// report it.
     pub(crate) disk: DiskHealth,
     /// Whether some member has linked to etcd; `None` unless the cluster is mixed.
     pub(crate) has_met_etcd: Option<bool>,
-    /// Whether its stores have filled their part of the limit. Sent only in a mixed cluster.
+    /// Whether the sender's stores have filled their portion of its memory limit. Sent only in a
+    /// mixed cluster.
     pub(crate) is_short_of_memory: bool,
-    /// Whether its file `members` still has a list before `members_version`.
+    /// Whether the sender's file `members` still has a list older than `members_version`.
     pub(crate) is_list_unsaved: bool,
     /// How long its WAL writes typically take; zero if that is not known.
     pub(crate) write_time: Duration,
@@ -171,7 +179,8 @@ pub(crate) struct Status {
 /// What decides whether a member's disk is fit for a leader, and whose checkpoint is next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiskHealth {
-    /// The longest time without progress lately, a stall that still lasts included.
+    /// The longest recent time in which the disk made no progress, including a stall that still
+    /// lasts.
     pub(crate) stall: Duration,
     /// A stall has lasted for an election timeout, and goes on.
     pub(crate) is_hung: bool,
@@ -197,12 +206,12 @@ pub(crate) enum CheckpointPhase {
 pub(crate) enum Room {
     #[default]
     Ample = 0,
-    /// It was short lately.
+    /// Space was short recently, but no longer is.
     Regained = 1,
     /// Writes still fit, but spare segments are missing.
     Short = 2,
     /// Writes that add data wait for space.
     Awaited = 3,
-    /// They have waited in vain, and are refused.
+    /// Such writes have waited too long for space, and are refused.
     Exhausted = 4,
 }

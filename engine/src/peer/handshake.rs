@@ -33,12 +33,12 @@ pub(crate) struct Unanswered {
     /// `None` if the peer was not reached.
     pub(crate) refusal: Option<Refusal>,
     pub(crate) text: String,
-    /// The claim that came with the refusal.
+    /// The peer's description of its history, if the refusal came with one.
     claim: Option<Box<Claim>>,
     pub(crate) obstacle: Option<Obstacle>,
 }
 
-/// What has kept a server that was reached from getting the request.
+/// Why a server that was reached did not get the request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
     Tls,
@@ -84,8 +84,8 @@ impl Unanswered {
     }
 }
 
-/// What a program without a `Network` sends to see whether a URL passes this protocol. It does not
-/// if the response is in HTTP.
+/// The bytes of a query, with which a program that has no `Network` can test whether a URL passes
+/// this protocol through. A response in HTTP shows that it does not.
 #[must_use]
 pub fn query_bytes() -> Vec<u8> {
     encode_opening("default", &Frame::Query(false)).concat()
@@ -133,7 +133,8 @@ impl Local {
         }
     }
 
-    /// The response to a hello. An earlier release knows fewer kinds of refusal.
+    /// The response to a hello. A peer of an earlier release gets `Mismatch` in place of the
+    /// refusals that it does not know.
     fn respond(&self, hello: &Hello) -> Frame {
         match self.check(hello) {
             Ok(()) => {
@@ -149,7 +150,8 @@ impl Local {
         }
     }
 
-    /// Checks a peer's hello. What the member list says of a peer holds only within one history.
+    /// Checks a peer's hello. The history is checked before the member list, because what that list
+    /// says of a peer holds only within one history.
     fn check(&self, hello: &Hello) -> Verdict {
         let judged = (self.judge)(hello);
         let (own, peer) = (self.identity, hello.sender);
@@ -222,7 +224,8 @@ impl Network {
             _ => Ok(()),
         };
         let response = match verdict {
-            // A silent URL outlasts the dialer's patience. Its next hello needs no dial.
+            // Probing the dialer's URL took so long that the dialer has given up. It is now
+            // recorded as checked, so its next hello is answered without a probe.
             Ok(()) if self.io.now().since(since) >= time_max => return Ok(()),
             Ok(()) => self.response_to(&request)?,
             Err((refusal, text)) => Frame::Refusal(refusal, text, None),
@@ -295,7 +298,8 @@ impl Network {
                 ..error_text(&error).into()
             })?;
             let buffers = encode_opening(&self.keyspace.borrow(), request);
-            // In TLS 1.3 a server rejects a certificate after the dialer's handshake has ended.
+            // In TLS 1.3 a server rejects a certificate after the dialer's handshake has ended, so
+            // a later error may still be a TLS failure.
             let is_tls = url.starts_with("https:") || url.starts_with("unixs:");
             let broken = |text: String| Unanswered {
                 obstacle: is_tls.then_some(Obstacle::Tls),
@@ -348,7 +352,8 @@ impl Network {
         is_snapshot: bool,
     ) -> Result<(Connection, Hello, String), Unanswered> {
         let mut failure = Unanswered::from(String::from("not a member"));
-        // A linked peer that has moved may need a snapshot before it can serve `member update`.
+        // Try the URLs that a linked peer advertises first, if it has moved. It may need a snapshot
+        // before it can serve `member update`.
         let moved =
             self.link(peer).filter(|_| !self.is_at_url(peer)).map(|it| it.advertised.clone());
         for url in [moved.unwrap_or_default(), self.urls_of(peer)].concat() {
@@ -363,8 +368,8 @@ impl Network {
             if refusal != Some(Refusal::Later) && self.should_warn(&format!("{url} {text}")) {
                 let keyspace = self.keyspace.borrow().clone();
                 tracing::warn!("peer-id" = %peer, url, keyspace, error = text, "cannot reach peer");
-                // Start scripts wait for this field of etcd, and then replace the member. So it
-                // is left out while another peer admits the member.
+                // Start scripts wait for this line of etcd's log, and then replace the member. So
+                // it is left out while another peer admits this member.
                 if failure.is_other_cluster() && self.connected().is_empty() {
                     tracing::warn!(
                         "remote-peer-id" = %peer,
@@ -377,8 +382,9 @@ impl Network {
         Err(failure)
     }
 
-    /// The URLs of a member. Another keyspace first tries those in `default`: it needs a quorum to
-    /// follow a `member update`, and that quorum may have moved already.
+    /// The URLs at which to dial `peer`. A keyspace other than `default` first tries the peer's
+    /// URLs in `default`: it needs a quorum to copy a `member update`, and that quorum may have
+    /// moved already.
     pub(super) fn urls_of(&self, peer: MemberId) -> Vec<String> {
         let (local, keyspace) = (self.local.borrow(), self.keyspace.borrow());
         let Some(own) = local.as_ref() else { return Vec::new() };
@@ -414,8 +420,8 @@ impl Network {
         is_snapshot: bool,
     ) -> Result<(Connection, Hello), Unanswered> {
         let stopped = || Unanswered::from(String::from("this member has stopped"));
-        // A copy greets so that the peer dials the recorded URL, which may lead here by now. An
-        // earlier release might admit it instead.
+        // A copy sends a hello only to make the peer dial the recorded URL, which may lead here by
+        // now. It sends none to an earlier release, which might admit it without that check.
         if self.is_copy() && self.query(&[url.to_owned()]).await?.run.is_none() {
             return Err(Unanswered::refused(Refusal::Later, "this is a copy".into(), None));
         }
@@ -427,9 +433,11 @@ impl Network {
         if let Err(Unanswered { refusal: Some(refusal), claim, .. }) = &opened {
             match refusal {
                 Refusal::Later | Refusal::Absent | Refusal::Empty | Refusal::Mismatch => {}
-                // One peer with an outdated address must not take this member from the others.
+                // One peer with an outdated address must not cut this member off from the others,
+                // by making it mark itself as a copy.
                 Refusal::Copy if !self.connected().is_empty() || !self.is_default() => {}
-                // The version of a mixed list does not tell whether the peer has missed an update.
+                // In a mixed cluster, the list's version does not show whether the peer has missed
+                // a change of this member's URL.
                 Refusal::Copy if self.admits_etcd() => {}
                 Refusal::Copy => self.set_standing(Standing::Copy),
                 _ => self.push(peer, Event::Refused(*refusal, claim.as_deref().copied()), 0),
@@ -441,8 +449,9 @@ impl Network {
         self.check_run(&hello).map_err(|(kind, text)| Unanswered::refused(kind, text, None))?;
         let verdict = self.local.borrow().as_ref().ok_or_else(stopped)?.respond(&hello);
         if let Frame::Refusal(refusal, text, claim) = &verdict {
-            // The peer has accepted: of two forks, only the one that is further on can tell. And a
-            // peer that has gone back may have no dial of its own that gets this far.
+            // Send the refusal although the peer has accepted, because it may not find out
+            // otherwise. Of two forked logs, only the one that is further on can see the fork. And
+            // a peer that has lost entries may have no dial of its own that gets this far.
             if matches!(refusal, Refusal::Foreign | Refusal::WentBack) {
                 self.io.timeout(PEER_CONNECT_TIMEOUT, connection.send(&verdict)).await;
             }
@@ -460,8 +469,8 @@ impl Network {
 mod tests {
     use super::*;
 
-    /// Start scripts replace a member of another cluster. One of another history must not pass for
-    /// that, whatever the text says.
+    /// Start scripts replace a member that has another cluster id. A member that only has another
+    /// history must not be mistaken for one, whatever the text of the refusal says.
     #[test]
     fn another_cluster_is_told_from_another_history() {
         let rows = [

@@ -33,7 +33,7 @@ use crate::limits::{
     PEER_WRITE_BYTES,
 };
 
-/// The established connections to one run of one peer. They are closed together.
+/// The established connections to one process of a peer. They are closed together.
 pub(super) struct Link {
     /// `None` if the link has no data connection.
     id: Option<u64>,
@@ -129,7 +129,8 @@ impl Link {
         };
         let mut queues = self.queues.borrow_mut();
         let is_full = match is_ordered {
-            // A dropped proposal costs the link, so those may queue behind one of any size.
+            // Dropping a forwarded proposal closes the link, so proposals get extra room to queue
+            // behind a frame of any size.
             true if matches!(frame, Frame::Forward(..)) => {
                 queues.ordered_bytes > PEER_QUEUE_BYTES_MAX + PEER_FRAME_BYTES_MAX
             }
@@ -162,7 +163,8 @@ impl Link {
             if buffers.is_empty() {
                 endpoint.wake.notified().await;
             } else if transport.write(buffers).await.is_err() {
-                // The reader still gets what the peer sent before it went away.
+                // Leave the link open, so that the reader still gets what the peer sent before it
+                // went away.
                 return;
             }
         }

@@ -21,13 +21,15 @@ use crate::types::MemberId;
 pub(crate) enum LinkEnd {
     /// The other side has closed it, as the end of a process does.
     Closed,
-    /// It carries nothing. A proxy may refuse connections to such a peer, although it only pauses.
+    /// Nothing arrives or gets through. A refused connection then proves nothing, because a proxy
+    /// may refuse connections to a peer that is only paused.
     Stalled,
     /// This member must not talk to that peer.
     Rejected,
 }
 
-/// Reports `Event::Lost` in due time, unless `peer` gets another link first.
+/// Reports `Event::Lost`, at once if the peer is certainly gone and otherwise after an election
+/// timeout, unless `peer` gets another link first.
 pub(crate) async fn await_loss(network: Rc<Network>, peer: MemberId, end: LinkEnd) {
     let (io, timeout) = (&network.io, network.timeouts.get().election);
     let (until, disconnects) = (io.now() + timeout, network.status(peer).disconnects);
@@ -48,8 +50,9 @@ pub(crate) async fn await_loss(network: Rc<Network>, peer: MemberId, end: LinkEn
     }
 }
 
-/// Learns the addresses of a newly linked peer, because the dials after the link's end cannot wait
-/// for a lookup. The name of a restarted pod is missing or outdated for a while.
+/// Looks up the addresses of a newly linked peer, because the dials after the link's end cannot
+/// wait for DNS. It repeats the lookup, since the name of a restarted pod is missing or outdated
+/// for a while.
 pub(super) async fn learn_addresses(network: Rc<Network>, peer: MemberId, link: Weak<Link>) {
     for round in 0..LINK_LOOKUPS {
         if link.upgrade().is_none_or(|link| link.is_closed()) {
@@ -62,7 +65,8 @@ pub(super) async fn learn_addresses(network: Rc<Network>, peer: MemberId, link: 
     }
 }
 
-/// If not, the network is the likelier cause, and no election can succeed anyway.
+/// Whether this member is still connected to a quorum. If not, the network is a likelier cause than
+/// the peer's death, and no election can succeed anyway.
 fn reaches_quorum(network: &Network) -> bool {
     network.local.borrow().as_ref().is_some_and(|local| {
         let is_reached = |id| id == local.identity.member_id || network.active_since(id).is_some();
@@ -70,8 +74,9 @@ fn reaches_quorum(network: &Network) -> bool {
     })
 }
 
-/// Whether all of the peer's URLs refuse. The dials take more round trips than a live peer needs to
-/// dial this member, which it does when only a proxy in front of it is down.
+/// Whether all of the peer's URLs refuse connections, several times in a row. That takes long
+/// enough for a live peer to dial this member, which it does when only a proxy in front of it is
+/// down.
 async fn is_port_closed(network: &Network, peer: MemberId) -> bool {
     let urls = network.urls_of(peer);
     for round in 0..FAILOVER_DIALS {
@@ -87,7 +92,8 @@ async fn is_port_closed(network: &Network, peer: MemberId) -> bool {
     true
 }
 
-/// A proxy accepts a connection before it finds its server gone, so this waits for a response.
+/// Whether no replica serves at `url`. A proxy accepts a connection before it finds its server
+/// gone, so this sends a query and waits for the response.
 async fn is_refused(network: &Network, url: &str) -> io::Result<bool> {
     let transport = network.dialer.dial(url).await?;
     let query = encode_opening(&network.keyspace.borrow(), &Frame::Query(false));
@@ -98,7 +104,8 @@ async fn is_refused(network: &Network, url: &str) -> io::Result<bool> {
         || matches!(Connection::new(transport, received).receive().await, Ok(Frame::Refusal(..))))
 }
 
-/// Other errors say nothing about the process: a failed lookup, a missing route, a bad certificate.
+/// Whether `error` shows that no process listens. Other errors say nothing about the process: a
+/// failed lookup, a missing route, a bad certificate.
 fn is_refusal(error: &io::Error) -> bool {
     use ErrorKind::{BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
     [BrokenPipe, ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof]

@@ -2,9 +2,10 @@
 //! restart, so members with different modes must be able to connect wherever that is safe.
 //!
 //! `safe` and `unsafe-no-fsync` members may connect, because no member acts on a peer's mode. Each
-//! member finds out from its own WAL whether it may have lost entries, and the amnesia rule and the
-//! fence count those reports. A `memory` member loses its whole log at every restart, and connects
-//! only to other `memory` members. `docs/decisions/replication.md` has the full argument.
+//! member finds out from its own WAL whether it may have lost entries, and reports that. Those
+//! reports decide who may vote and whether the revision must jump. A `memory` member loses its
+//! whole log at every restart, and connects only to other `memory` members.
+//! `docs/decisions/replication.md` has the full argument.
 
 use super::frame::{Hello, Refusal};
 use super::network::{Network, Verdict};
@@ -19,10 +20,12 @@ pub(super) fn check(own: Mode, hello: &Hello) -> Verdict {
         let volatile = if own == Mode::Memory { id } else { peer };
         format!("only member {volatile} has --fsync=memory; give that mode to all members or none")
     } else if hello.mixes_modes || hello.is_snapshot {
-        // The hello for a snapshot has no such field, but its sender has already got a link.
+        // The hello for a snapshot does not carry `mixes_modes`, but its sender already has a link,
+        // and so has passed this check.
         return Ok(());
     } else {
-        // The peer would close the link as soon as it has read the response, and then dial again.
+        // Refuse here, or the older peer would close the link as soon as it has read the response,
+        // and then dial again.
         format!(
             "member {peer} runs release 0.4.0 or earlier, which needs the same mode everywhere; \
              give both the same --fsync until all members are upgraded"

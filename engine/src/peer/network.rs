@@ -77,9 +77,10 @@ pub(crate) struct Local {
     /// `None` unless the cluster is mixed.
     pub(crate) has_met_etcd: Option<bool>,
     pub(crate) in_doubt: Option<u64>,
-    /// This member's current claim.
+    /// Returns what this member currently tells peers about its history and its log.
     pub(crate) claim: Box<dyn Fn() -> Claim>,
-    /// Compares a peer's history with this member's. It runs between turns.
+    /// Compares a peer's history with this member's. It runs between two turns of the replica's
+    /// loop.
     pub(crate) judge: Box<dyn Fn(&Hello) -> Verdict>,
 }
 
@@ -88,15 +89,17 @@ pub(crate) type Verdict = Result<(), (Refusal, String)>;
 
 /// An item of the inbox. The items of one connection are in the order in which they happened.
 pub(crate) enum Event {
-    /// There is a new link, to this run of the peer and with this claim.
+    /// There is a new link to the peer, with the id of its process and what it says about its
+    /// history.
     Connected(u64, Option<Claim>),
     Disconnected(LinkEnd),
-    /// The run that had the link has ended, or has had no link for an election timeout.
+    /// The peer process that had the link has ended, or has had no link for an election timeout.
     Lost,
     Frame(Frame),
-    /// The peer has refused this member for what it is or holds.
+    /// The peer has refused this member because of its identity or its data.
     Refused(Refusal, Option<Claim>),
-    /// A refused run of the peer holds the log up to this index, and the one at its URL does not.
+    /// A process that was refused as a copy of the peer holds the log up to this index, and the
+    /// process at the peer's URL does not.
     Outrun(u64),
     Etcd(FromEtcd),
 }
@@ -104,7 +107,7 @@ pub(crate) enum Event {
 #[derive(Default)]
 pub(super) struct Peer {
     pub(super) link: Option<Rc<Link>>,
-    /// The run of the latest link.
+    /// Identifies the peer process of the latest link.
     pub(super) run: u64,
     pub(super) admitted: Option<Admitted>,
     /// The version of the peer's own member list, and the URLs in it at which the peer was found.
@@ -117,19 +120,20 @@ pub(super) struct Peer {
     active_since: MonoTime,
 }
 
-/// The time limits that follow the election timeout.
+/// The time limits that scale with the election timeout.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Timeouts {
     pub(super) election: Duration,
 }
 
 impl Timeouts {
-    /// For connecting and for the handshake. After a silent URL, the next must still be in time.
+    /// The limit for connecting and for the handshake. It is short, so that after a URL that does
+    /// not answer, the next one is still tried in time.
     pub(crate) fn connect(self) -> Duration {
         PEER_CONNECT_TIMEOUT.max(self.election / 5)
     }
 
-    /// For a pause in a transfer, which cannot go on over another connection.
+    /// The limit for a pause in a snapshot transfer, which cannot resume over another connection.
     pub(crate) fn transfer(self) -> Duration {
         PEER_SILENCE_MAX.max(self.election)
     }
@@ -147,7 +151,8 @@ pub struct Network {
     pub(crate) absence: Cell<Refusal>,
     pub(crate) siblings: Siblings,
     pub(crate) standing: Cell<Standing>,
-    /// Wakes the task that keeps the mark, when the standing or the member list has changed.
+    /// Wakes the task that maintains the marker file of a copy, when `standing` or the member list
+    /// has changed.
     pub(crate) on_standing: Notify,
     pub(super) peers: RefCell<BTreeMap<MemberId, Peer>>,
     inbox: RefCell<VecDeque<(MemberId, Event, usize)>>,
@@ -157,7 +162,7 @@ pub struct Network {
     /// The latest connection on which a leader offers a snapshot.
     pub(super) offer: RefCell<Option<(MemberId, Connection)>>,
     pub(super) on_offer: Notify,
-    /// Each handshake in progress holds a clone.
+    /// Counts the handshakes in progress: each holds a clone.
     pub(super) handshakes: Rc<()>,
     warnings: WarningLimiter,
     tasks: RefCell<Vec<TaskHandle>>,
@@ -211,7 +216,8 @@ impl Network {
         let mut tasks = self.tasks.borrow_mut();
         if tasks.len() == tasks.capacity() {
             tasks.retain(|task| !task.is_finished());
-            // Without room for as many again, thousands of lease tasks are scanned at each spawn.
+            // Make room for as many tasks again. Otherwise thousands of lease tasks could be
+            // scanned at each spawn.
             let alive = tasks.len();
             tasks.reserve(alive);
         }
@@ -260,7 +266,8 @@ impl Network {
             let run_before = self.peers.borrow().get(&peer).map(|peer| peer.run);
             match self.connect(peer, false).await {
                 Ok((connection, hello, url)) => {
-                    // A response from a process that has died must not follow its successor's.
+                    // Drop the response if another process of the peer has linked meanwhile: a dead
+                    // process must not replace its successor.
                     let run_now = self.peers.borrow().get(&peer).map(|peer| peer.run);
                     if (run_now == run_before || run_now == Some(hello.run))
                         && let Some(link) = self.add_link(connection, &hello, hello.to < peer)
@@ -316,8 +323,8 @@ impl Network {
         RefMut::map(self.peers.borrow_mut(), |peers| peers.entry(id).or_default())
     }
 
-    /// Starts a link with its control connection. It replaces a link to the same run, unless both
-    /// sides dialed at once and the current one is preferred.
+    /// Starts a link with its control connection. It replaces a link to the same peer process,
+    /// unless both sides dialed at once and the current link is the preferred one.
     pub(super) fn add_link(
         self: &Rc<Self>,
         from: Connection,
@@ -325,7 +332,7 @@ impl Network {
         is_preferred: bool,
     ) -> Option<Rc<Link>> {
         let (id, now) = (hello.sender.member_id, self.io.now());
-        // Either may have changed while the response was sent.
+        // Check both again, because either may have changed while the response was sent.
         if self.is_copy() || self.check_run(hello).is_err() {
             return None;
         }
@@ -425,7 +432,7 @@ impl Network {
     }
 
     /// Closes each link with a connection on which nothing has arrived for too long, and pings the
-    /// others. A part of a frame counts.
+    /// others. Any bytes count as an arrival, even an incomplete frame.
     pub(crate) fn close_silent(&self, tick: Duration) {
         let (now, limit) = (self.io.now(), PEER_SILENCE_MAX.max(3 * tick));
         for id in self.connected() {
@@ -478,8 +485,8 @@ impl Network {
         size.is_some()
     }
 
-    /// Queues the response to a request of the peer's `run`, unless the peer has restarted since.
-    /// Earlier releases use the same request ids in every run.
+    /// Queues the response to a request from the peer process `run`, unless the peer has restarted
+    /// since. Earlier releases reuse their request ids after a restart.
     pub(crate) fn reply(&self, to: MemberId, run: u64, frame: &Frame) -> bool {
         self.link(to).is_some_and(|link| link.run == run) && self.send(to, frame)
     }

@@ -34,12 +34,14 @@ pub struct Note(Box<Contents>);
 enum Contents {
     Reference(Reference),
     Report(String, Report),
-    /// `default` is about to be forced, and asks for `Compared` with the peers at these URLs.
+    /// `default` is about to force a new cluster. It asks each keyspace to compare its log with
+    /// those of the peers at these URLs, and to answer with `Compared`.
     Compare(Vec<Vec<String>>),
     Compared(String, Option<MemberId>),
 }
 
-/// What the other keyspaces follow.
+/// What `default` tells the other keyspaces of its process, above all the member list that they
+/// copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Reference {
     /// The ids of this process in `default`.
@@ -49,7 +51,8 @@ pub(crate) struct Reference {
     pub(crate) keyspaces: Keyspaces,
     /// Whether `keyspaces` has all that was recorded before this process started.
     pub(crate) is_current: bool,
-    /// False while a member runs a release that knows no such table.
+    /// Whether `default` can record keyspaces in its log. False while a member runs a release that
+    /// has no table of keyspaces.
     pub(crate) can_record: bool,
     /// The history of `default`, once its id is known.
     pub(crate) history: Option<HistoryId>,
@@ -59,11 +62,12 @@ pub(crate) struct Reference {
 /// The state of a keyspace other than `default` on this member.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
-    /// The next step for its record.
+    /// The change that this keyspace wants `default` to make next in its table of keyspaces.
     pub(crate) wanted: Option<KeyspaceStep>,
     /// Why the process is not ready.
     pub(crate) problem: Option<&'static str>,
-    /// Set while it has never been served, and waits for other members to be given its settings.
+    /// Set while the keyspace has never been served, and waits until other members are configured
+    /// with it.
     pub(crate) is_new: bool,
     /// `None` while it has no store.
     pub(crate) group: Option<Group>,
@@ -85,18 +89,21 @@ pub(crate) struct Group {
     pub(crate) is_settled: bool,
 }
 
-/// The notes that one keyspace has to send, and those that it has received.
+/// The messages that one keyspace has to send to the other keyspaces of its process, and those that
+/// it has received.
 #[derive(Default)]
 pub(crate) struct Siblings {
     outgoing: RefCell<Option<Note>>,
     on_outgoing: Notify,
-    /// In `default`, the last one sent. Elsewhere the last one received.
+    /// In `default`, the last `Reference` that it sent. In the other keyspaces, the last one
+    /// received.
     pub(crate) reference: RefCell<Option<Reference>>,
     /// In `default`, each other keyspace of the process, with its last report and the time of that.
     pub(crate) reports: RefCell<BTreeMap<String, Option<(Report, MonoTime)>>>,
     /// Set while `default` waits for this keyspace to compare its log with those of these peers.
     pub(crate) must_compare: Cell<Option<Vec<Vec<String>>>>,
-    /// In `default`, each keyspace that has, with a peer that has committed more.
+    /// In `default`, each keyspace that has compared its log, with a peer that has committed more,
+    /// if it found one.
     pub(crate) compared: RefCell<BTreeMap<String, Option<MemberId>>>,
     /// Wakes the one task that acts on `reference` or `reports`.
     pub(crate) changed: Notify,
@@ -137,8 +144,8 @@ impl Network {
         *self.siblings.reports.borrow_mut() = names.into_iter().map(|name| (name, None)).collect();
     }
 
-    /// Waits for this keyspace's next note. One of `default` is for all other keyspaces, and any
-    /// other is for `default`. Only one task may wait.
+    /// Waits for this keyspace's next outgoing note. A note from `default` is for all other
+    /// keyspaces, and any other note is for `default`. Only one task may wait.
     pub async fn next_note(&self) -> Note {
         loop {
             if let Some(note) = self.siblings.outgoing.take() {
@@ -148,7 +155,7 @@ impl Network {
         }
     }
 
-    /// Takes a note of another keyspace. Those of one sender must arrive in order.
+    /// Receives a note from another keyspace. The notes of one sender must arrive in order.
     pub fn deliver(&self, note: Note) {
         match *note.0 {
             Contents::Reference(reference) => {

@@ -34,20 +34,21 @@ use crate::state::History;
 use crate::types::MemberId;
 use crate::wal::Identity;
 
-/// Whether this process is the member whose data it has.
+/// Whether this process is the member whose data it has, or runs on a copy of that member's
+/// directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Standing {
-    /// `default` has not read its mark yet.
+    /// `default` has not checked its marker file yet.
     #[default]
     Unknown,
     Member,
-    /// Another run has answered at the member's URL, and this one has not since.
+    /// Another process has answered at the member's URL, and this one has not since.
     Copy,
-    /// It was a copy, until a peer dialed it.
+    /// It was a copy, until a peer dialed the member's URL and reached it. It is the member now.
     Adopted,
 }
 
-/// The run of a peer that may link without another dial to its URL.
+/// The process of a peer that has been checked, and may link without another probe of its URL.
 #[derive(Clone, Copy)]
 pub(super) struct Admitted {
     run: u64,
@@ -55,15 +56,15 @@ pub(super) struct Admitted {
 }
 
 impl Admitted {
-    /// A run that has answered a dial.
+    /// A process that has answered at the peer's recorded URL.
     pub(super) fn at_url(run: u64) -> Admitted {
         Admitted { run, is_at_url: true }
     }
 }
 
 impl Info {
-    /// Whether a run of `member` has sent this. The ids follow from the flags, so a process on an
-    /// empty directory has them too; it lacks the `history`.
+    /// Whether a process that runs as `member` has sent this. The ids are derived from the flags,
+    /// so a process on an empty directory has them too; it is told apart by lacking the `history`.
     pub(crate) fn is_from(&self, member: Identity, history: Option<History>) -> bool {
         self.identity == member && history.is_none_or(|it| self.claim.unwrap_or_default().holds(it))
     }
@@ -94,7 +95,8 @@ impl Network {
         }
     }
 
-    /// Checks ST1 to ST3 for a peer that has dialed, before its claim can have any effect.
+    /// Checks that a peer that has dialed is the real member and not a copy (ST1 to ST3), before
+    /// what it says about its history can have any effect.
     pub(super) async fn check_dialer(&self, hello: &Hello) -> Verdict {
         let id = hello.sender.member_id;
         if let Some(urls) = self.urls_to_check(hello)? {
@@ -112,7 +114,8 @@ impl Network {
             {
                 self.disconnect(id, LinkEnd::Rejected, "another run of it has its entries");
             }
-            // An earlier release does not name its run. It has probed the URL itself.
+            // An earlier release reports no process id, so both are `None` and it passes. It has
+            // probed the URL itself.
             if let Some(other) = found.as_ref().filter(|it| it.run != hello.told_run()) {
                 if other.claim.is_some_and(|it| !it.is_recovering && it.lacks_entries_of(&claim)) {
                     self.push(id, Event::Outrun(claim.held), 0);
@@ -146,8 +149,8 @@ impl Network {
         }
     }
 
-    /// Where to look for the sender of `hello`, if that is needed. The hello also shows that this
-    /// process answers at its own URL.
+    /// The URLs at which to probe for the sender of `hello`, or `None` if it needs no probe. The
+    /// hello also shows that this process answers at its own URL, which may end its being a copy.
     fn urls_to_check(&self, hello: &Hello) -> Result<Option<Vec<String>>, (Refusal, String)> {
         let (local, id) = (self.local.borrow(), hello.sender.member_id);
         let dialed = Identity { member_id: hello.to, ..hello.sender };
@@ -168,7 +171,9 @@ impl Network {
         }
         let admitted = self.peers.borrow().get(&id).and_then(|peer| peer.admitted);
         let is_known = admitted.is_some_and(|it| it.run == hello.run) && !hello.is_copy();
-        // No link follows from the other two, and what their hellos show holds for a copy too.
+        // A known process needs no second probe. A removed member gets no link anyway, nor does any
+        // peer of a member that is alone, and what their hellos show is true even if they come from
+        // a copy.
         if is_known || members.is_removed(id) || members.len() <= 1 {
             return Ok(None);
         }
@@ -180,8 +185,8 @@ impl Network {
         Ok(Some(urls).filter(|urls| !urls.is_empty()))
     }
 
-    /// The process that answers as member `id` at `urls`. One that answers in HTTP proves nothing:
-    /// etcd does not tell its id, and the greeter itself may be behind a proxy.
+    /// Finds the process that answers as member `id` at `urls`. An answer in HTTP proves nothing:
+    /// etcd does not tell its id, and the sender of the hello may itself be behind a proxy.
     async fn find_run(
         &self,
         id: MemberId,
@@ -208,9 +213,9 @@ impl Network {
         Ok(None)
     }
 
-    /// Closes the link of the peer `id` unless it is to the run that was `found` at its URL (ST2).
-    /// Returns false if that must wait: a run that is behind recovers only with all voters, and
-    /// until then the quorum may need the linked one.
+    /// Closes the link of the peer `id` unless it leads to the process that was `found` at the
+    /// peer's URL (ST2). Returns false if that must wait: a found process that is behind can
+    /// recover only when all voters are up, and until then the quorum may need the linked one.
     fn prefer(&self, id: MemberId, found: &Info) -> bool {
         let (Some(link), Some(own)) = (self.link(id), &*self.local.borrow()) else { return true };
         if link.told_run == found.run {
@@ -244,7 +249,8 @@ impl Network {
         }
     }
 
-    /// Checks ST3. The link of a process that has died closes by itself.
+    /// Refuses a hello while another process of the same member has the link (ST3). The link of a
+    /// process that has died closes by itself.
     pub(super) fn check_run(&self, hello: &Hello) -> Verdict {
         match self.link(hello.sender.member_id) {
             Some(link) if link.run != hello.run && !planted::is(Planted::SecondRunAdmitted) => {

@@ -74,7 +74,8 @@ impl Network {
             let dialect = check_peer(&head, own.cluster_id)?;
             match head.status {
                 200 => return Ok(self.meet(peer, dialect).map(|link| (link, http))),
-                // It has not applied this member's addition yet, and takes only posts.
+                // etcd has not applied the addition of this member yet. It refuses a stream, but
+                // accepts posted messages.
                 404 => drop(self.meet(peer, dialect)),
                 410 => self.push(peer, Event::Refused(Refusal::Removed, None), 0),
                 status => return Err(failure(status, &http.body(1024).await.unwrap_or_default())),
@@ -111,7 +112,7 @@ impl Network {
         request: Request,
         time_max: Duration,
     ) -> Result<Response, String> {
-        // A Ringbolt member is asked rarely, and keeps no connection for it.
+        // A Ringbolt member has no such link. It is asked rarely, so no connection is kept for it.
         let link = self.etcd_link(peer).unwrap_or_default();
         while Rc::strong_count(&link.requests) > ETCD_REQUESTS_MAX {
             self.io.sleep(PEER_REDIAL_MIN / 4).await;
@@ -122,7 +123,8 @@ impl Network {
             None => self.dial_etcd(peer).await?,
         };
         let exchanged = self.exchange(&mut http, &url, request, time_max).await;
-        // etcd closes its idle connections together.
+        // After a failure, drop the other idle connections too, because etcd closes them all
+        // together.
         let (head, body) = exchanged.inspect_err(|_| drop(link.idle.take()))?;
         if !head.field("Connection").eq_ignore_ascii_case("close") {
             link.keep_idle(http, url, now);
@@ -231,8 +233,9 @@ impl Network {
     }
 }
 
-/// Whether an etcd other than `member` answers at one of `urls`. etcd does not tell its id. But it
-/// refuses a stream without a recipient with 412 only if the sender is one of its peers.
+/// Whether an etcd other than `member` answers at one of `urls`. etcd does not tell its id, so this
+/// asks for a stream in the name of `member`, without a recipient. etcd refuses that with 412 only
+/// if `member` is one of its peers, and so not itself.
 pub(crate) async fn is_other_etcd(network: &Network, member: Identity, urls: &[String]) -> bool {
     let request = Request {
         line: format!("GET /raft/stream/message/{:x}", member.member_id.0),

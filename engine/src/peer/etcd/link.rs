@@ -32,12 +32,12 @@ use crate::types::MemberId;
 /// The size of the number that is put before the context of etcd's `ReadIndex` request.
 const READ_NUMBER_BYTES: usize = 8;
 
-/// The connections of a link that never end.
+/// The long-lived connections of a link.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stream {
-    /// This member has asked for it, and reads it.
+    /// This member has requested this stream, and reads etcd's messages from it.
     Inbound = 0,
-    /// etcd has asked for it, and reads it.
+    /// etcd has requested this stream, and reads this member's messages from it.
     Outbound = 1,
     /// etcd's `msgapp`. It carries only keep-alives, without which etcd counts us as inactive.
     Unused = 2,
@@ -45,7 +45,7 @@ pub(super) enum Stream {
 
 #[derive(Default)]
 pub(super) struct EtcdLink {
-    /// That of the release which the peer has last named.
+    /// The dialect of the etcd release that the peer has last reported.
     pub(super) dialect: Cell<Dialect>,
     streams: [RefCell<Option<Rc<dyn Transport>>>; 3],
     /// When the link last got a stream while it had none.
@@ -58,7 +58,7 @@ pub(super) struct EtcdLink {
     is_closed: Cell<bool>,
     /// Connections for further requests, each with its URL and the start of its last request.
     pub(super) idle: RefCell<Vec<(Http, String, MonoTime)>>,
-    /// Each request in progress holds a clone.
+    /// Counts the requests in progress: each holds a clone.
     pub(super) requests: Rc<()>,
 }
 
@@ -100,8 +100,8 @@ impl EtcdLink {
         }
     }
 
-    /// A connection that etcd is not about to close. Sending again after a failure would not do,
-    /// because etcd may have acted on the request.
+    /// Takes an idle connection that etcd is not about to close. Retrying after a failure is no
+    /// alternative, because etcd may have acted on the request.
     pub(super) fn take_idle(&self, now: MonoTime) -> Option<(Http, String)> {
         let mut idle = self.idle.borrow_mut();
         idle.retain(|(.., used)| now.since(*used) < ETCD_REUSE_TIME_MAX);
@@ -158,8 +158,8 @@ impl Network {
         messages.into_iter().all(|message| link.push(message)).then_some(size)
     }
 
-    /// Empties the queue, until the link is closed. What fails is dropped, and never repeated
-    /// (EP1).
+    /// Sends the queued messages until the link is closed. A message that fails is dropped, and
+    /// never repeated (EP1).
     pub(super) async fn write_to_etcd(self: Rc<Self>, peer: MemberId, link: Rc<EtcdLink>) {
         let mut kept_alive = self.io.now();
         while !link.is_closed.get() {
@@ -200,8 +200,9 @@ impl Network {
     /// Reads the stream from `peer` until it ends.
     pub(super) async fn read_from_etcd(&self, peer: MemberId, link: &EtcdLink, mut http: Http) {
         link.attach(Stream::Inbound, http.transport.clone(), self.io.now());
-        // etcd may still hold a stream of the etcd that ran here. When a write to that fails, it
-        // counts this member as inactive until it opens one itself.
+        // The peer may still hold a stream of the etcd process that ran here before. When a write
+        // to that fails, it counts this member as inactive until it opens a stream itself. So end
+        // one stream later, which makes it open that again.
         link.renewal.set(Some(self.io.now() + ETCD_STALE_STREAM_TIME));
         tracing::info!("peer-id" = %peer, kind = "etcd", "peer became active");
         let (mut pending, mut waits_since) = (Vec::new(), self.io.now());
@@ -263,7 +264,8 @@ impl Network {
         let Some(mut received) = wire::decode(bytes, peer, link.dialect.get())? else {
             return Ok(());
         };
-        // Raft identifies a read by its context, which etcd repeats when it retries.
+        // Raft identifies a read by its context, but etcd repeats the context when it retries. So
+        // prefix it with a unique number.
         if let FromEtcd::Raft(message) = &mut received
             && message.kind == MessageKind::ReadIndex
         {

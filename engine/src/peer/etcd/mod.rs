@@ -45,7 +45,7 @@ use crate::types::MemberId;
 /// The etcd release that this engine reports to etcd's members.
 pub const ETCD_VERSION: &str = "3.7.3";
 
-/// The route at which a member tells the hash of its keys.
+/// The HTTP path at which a member serves the hash of its keys.
 pub(crate) const HASH_PATH: &str = "/members/hashkv";
 
 /// Answers a `GET` of one of the peer port's routes that every member has.
@@ -61,7 +61,7 @@ pub(crate) trait Host {
     ) -> LocalFuture<'a, Option<Response>>;
 }
 
-/// What a peer spoke when it was last heard.
+/// The protocol that a peer spoke when it was last heard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Native,
@@ -69,7 +69,8 @@ pub(crate) enum Protocol {
 }
 
 impl Protocol {
-    /// etcd would append a repeated proposal again, and may pass it on to a later leader.
+    /// Whether a forwarded proposal may be sent to this peer again. etcd would append it a second
+    /// time, and may pass it on to a later leader.
     pub(crate) fn may_resend(self) -> bool {
         self == Protocol::Native
     }
@@ -87,8 +88,8 @@ pub(crate) enum FromEtcd {
     Raft(ringbolt_consensus::Message),
     /// Stored entries that are to be appended.
     Proposals(Vec<bytes::Bytes>),
-    /// It has this cluster's id, but is refused because the cluster is not mixed. `leads` if it has
-    /// addressed this member as its follower.
+    /// An etcd with this cluster's id was refused, because the cluster is not mixed. `leads` is set
+    /// if it has addressed this member as its follower.
     Stranger {
         leads: bool,
     },
@@ -101,14 +102,16 @@ pub(crate) struct EtcdPeers {
     host: RefCell<Option<Weak<dyn Host>>>,
     routes: RefCell<Option<Routes>>,
     links: RefCell<BTreeMap<MemberId, Rc<EtcdLink>>>,
-    /// Each connection from etcd holds a clone.
+    /// Counts the connections from etcd: each holds a clone.
     connections: Rc<()>,
     /// Makes the contexts of etcd's `ReadIndex` requests unique.
     last_read: Cell<u64>,
 }
 
 impl EtcdPeers {
-    /// The dialect of etcd's members. Where those have several, they differ among themselves.
+    /// The dialect (the release-specific behaviour) of the etcd member that linked last. If the
+    /// etcd members have different dialects, they already disagree among themselves, so any will
+    /// do.
     pub(crate) fn dialect(&self) -> Option<Dialect> {
         let links = self.links.borrow();
         links.values().max_by_key(|link| link.active_since()).map(|link| link.dialect.get())
@@ -163,7 +166,8 @@ impl Network {
         self.etcd.links.borrow().get(&peer).cloned()
     }
 
-    /// The link to a peer that has proved to be an etcd of this cluster. `None` if it cannot be.
+    /// Returns the link to a peer that has proved to be an etcd of this cluster, and creates it if
+    /// needed. `None` if the peer cannot have such a link now.
     fn meet(self: &Rc<Self>, peer: MemberId, dialect: Dialect) -> Option<Rc<EtcdLink>> {
         if let Some(link) = self.etcd_link(peer) {
             link.dialect.set(dialect);

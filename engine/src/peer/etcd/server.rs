@@ -69,7 +69,7 @@ impl Network {
                 Outcome::Respond(Response::new(status, text.to_owned()))
             });
             let mut fields = format!("{VERSION_FIELD}: {ETCD_VERSION}\r\n");
-            // That route sets both fields itself.
+            // The route `/members` sets these two header fields itself.
             if head.path != "/members" {
                 fields += &format!("{RINGBOLT_FIELD}: 1\r\n");
                 if let Some(own) = self.local.borrow().as_ref() {
@@ -86,7 +86,8 @@ impl Network {
                     return;
                 }
             };
-            // Unread bytes would make the close a reset, which can overtake the response.
+            // Read the rest of the body. Unread bytes would turn the close into a TCP reset, which
+            // can overtake the response.
             self.io.timeout(PEER_SILENCE_MAX, http.skip_body()).await;
             let is_last = !http.is_idle()
                 || !self.admits_etcd()
@@ -145,7 +146,8 @@ impl Network {
         host.answer(head, http).await.map_or(respond(405), |it| Ok(Outcome::Respond(it)))
     }
 
-    /// The member that has sent a request of Raft's transport. It need not be known here yet.
+    /// Checks the header fields of a request of etcd's Raft transport, and returns the sending
+    /// member and its dialect. That member need not be known here yet.
     fn check_sender(&self, head: &Head) -> Result<(MemberId, Dialect), Rejection> {
         let own = self.local.borrow().as_ref().map(|own| own.identity).unwrap_or_default();
         let is_foreign = head.id(CLUSTER_FIELD).is_some_and(|id| id != own.cluster_id.0);

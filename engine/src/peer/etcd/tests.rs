@@ -57,7 +57,8 @@ fn an_entry_that_cannot_be_applied_is_refused() {
     assert!(matches!(wire::decode(wire::KEEP_ALIVE, MemberId(1), Dialect::default()), Ok(None)));
 }
 
-/// etcd closes it after 5 s, and a request takes time to arrive.
+/// etcd closes an idle connection after 5 s, and a request takes time to arrive. So a connection
+/// that was used 4 s ago is not reused.
 #[test]
 fn a_connection_is_reused_only_well_before_etcd_closes_it() {
     let mut world = World::new(1, SimConfig::default());

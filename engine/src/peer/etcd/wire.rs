@@ -20,7 +20,7 @@ use crate::types::MemberId;
 
 const PROPOSAL: u64 = 2;
 const SNAPSHOT: u64 = 7;
-/// etcd's number for each kind that it has too.
+/// etcd's type number for each kind of message that both sides have.
 const TYPES: [(u64, MessageKind); 11] = [
     (3, MessageKind::Append),
     (4, MessageKind::AppendResponse),
@@ -37,8 +37,8 @@ const TYPES: [(u64, MessageKind); 11] = [
 /// A heartbeat without a sender and a recipient.
 pub(super) const KEEP_ALIVE: &[u8] = b"\x08\x08";
 
-/// Encodes a message; `None` if etcd has no such kind. An append ends before its first native
-/// entry (EP1).
+/// Encodes a message; `None` if etcd has no such kind. An append is cut off before its first entry
+/// in Ringbolt's own format (EP1).
 pub(crate) fn encode(message: &Message) -> Option<Vec<u8>> {
     let (number, _) = TYPES.iter().find(|(_, kind)| *kind == message.kind)?;
     let mut out = begin(*number, message.from, message.to).number(4, message.term);
@@ -57,7 +57,8 @@ pub(crate) fn encode(message: &Message) -> Option<Vec<u8>> {
     Some(out.number(11, message.reject_hint).bytes(12, &message.context).finish())
 }
 
-/// Encodes a proposal of one stored entry; `None` if that is native (EP1). It must have no term.
+/// Encodes a proposal of one stored entry; `None` if that is in Ringbolt's own format (EP1). The
+/// message must carry no term.
 pub(super) fn encode_proposal(from: MemberId, to: MemberId, stored: &[u8]) -> Option<Vec<u8>> {
     let is_change = stored.starts_with(&wrap(EntryKind::Membership, &[]));
     let kind = if is_change { EntryKind::Membership } else { EntryKind::Command };
@@ -100,7 +101,7 @@ pub(crate) fn decode(
         let stored = entries().map(|entry| Ok(decode_entry(entry?, dialect, true)?.data));
         return stored.collect::<Result<_, _>>().map(|it| Some(FromEtcd::Proposals(it)));
     }
-    // A follower passes on the requests of others. Their senders repeat them.
+    // Drop a message that `peer` has only passed on for another member. Its sender will repeat it.
     let found = TYPES.iter().find(|(number, _)| *number == message.number(1));
     let Some(&(_, kind)) = found.filter(|_| message.number(3) == peer.0) else { return Ok(None) };
     let mut decoded = Message {
@@ -124,7 +125,8 @@ pub(crate) fn decode(
         MessageKind::ReadIndex | MessageKind::ReadIndexResponse => {
             context = entries().next().ok_or("a read index without a context")??.bytes(4);
         }
-        // Between Ringbolt members, a context here asks for a fence.
+        // Drop the context, because between Ringbolt members it would ask the leader for a revision
+        // fence.
         MessageKind::VoteResponse => context = &[],
         _ => {}
     }
@@ -150,7 +152,8 @@ pub(crate) fn decode_snapshot(bytes: &[u8]) -> Result<Message, String> {
     })
 }
 
-/// EP3. A proposal must be one that every state can apply.
+/// Decodes an entry from etcd, and fails unless this member can apply it (EP3). A proposal must be
+/// applicable whatever the state is.
 fn decode_entry(
     entry: protobuf::Message<'_>,
     dialect: Dialect,

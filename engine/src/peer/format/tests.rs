@@ -60,7 +60,7 @@ fn examples() -> Vec<Frame> {
     ]
 }
 
-/// Also with shared payloads, which split a frame over several buffers.
+/// Frames decode to themselves, also with large payloads, which split a frame over several buffers.
 #[test]
 fn frames_survive_a_round_trip() {
     for frame in examples() {
@@ -194,7 +194,8 @@ fn frames_without_claim() -> Vec<Frame> {
     ]
 }
 
-/// Members of different releases exchange these bytes, so a line of the file may only get longer.
+/// The encoded frames match `frames.txt`. Members of different releases exchange these bytes, so a
+/// line of that file may only get longer.
 #[test]
 fn frames_match_golden_bytes() {
     let frames = [None, Some(distinct_claim())].into_iter().flat_map(frames_with);
@@ -216,7 +217,8 @@ fn frames_match_golden_bytes() {
     assert_eq!(decode(&[19]), Ok(None), "each type needs an example");
 }
 
-/// The codes of these values are positions in tables, or discriminants.
+/// The codes of these values are positions in tables, or discriminants, so reordering them would
+/// change the wire format.
 #[test]
 fn codes_are_stable() {
     assert_eq!(
@@ -239,7 +241,8 @@ fn the_clock_is_an_addition_to_an_echo() {
     assert_eq!([decode(&old), decode(&new)], echoes.map(|echo| Ok(Some(echo))));
 }
 
-/// The id follows all fields that earlier releases know, and their hellos have none.
+/// The link id comes after all fields that earlier releases know, and their hellos decode without
+/// one.
 #[test]
 fn a_link_id_is_an_addition_to_a_hello() {
     let hello = |link_id| {
@@ -299,7 +302,8 @@ fn peer_urls_mixed_modes_and_the_question_for_the_run_are_additions() {
     }
 }
 
-/// An earlier release reads the same status as without the phase.
+/// The checkpoint phase is appended to a status, so an earlier release reads the same status as
+/// without it.
 #[test]
 fn the_checkpoint_phase_is_an_addition_to_a_status() {
     for (has_met_etcd, phase, added) in [
@@ -318,14 +322,16 @@ fn the_checkpoint_phase_is_an_addition_to_a_status() {
     }
 }
 
-/// Release 0.3.0 probes with a random number, and reads only an `Info` of type 3.
+/// Release 0.3.0 sends a random number in its query, and can read only an `Info` of type 3. So that
+/// number must not count as asking for `Info::run`.
 #[test]
 fn a_probe_does_not_ask_for_the_run() {
     assert_eq!(decode(&[2, 7, 0, 0, 0, 0, 0, 0, 0]), Ok(Some(Frame::Query(false))));
 }
 
 proptest! {
-    /// Whatever a damaged frame decodes to can be sent on unchanged.
+    /// A damaged frame either fails to decode, or decodes to a frame that survives another round
+    /// trip.
     #[test]
     fn a_damaged_frame_is_an_error_or_a_frame(which in 0..12usize, at in 0..80usize, byte: u8) {
         let mut body = encode(&examples()[which]).concat().split_off(HEADER_BYTES);
