@@ -107,7 +107,7 @@ fn request_size(encoded_bytes: usize) -> usize {
     encoded_bytes.saturating_sub(COMMAND_HEADER_SIZE) + PROPOSAL_OVERHEAD_BYTES
 }
 
-/// Whether the queue takes any one command now, and keeps a reserve after it.
+/// Whether the queue can accept any one command now, and still keep its reserve.
 #[inline]
 pub(super) fn has_room(proposals: &Proposals) -> bool {
     let (count, bytes) = proposals.own();
@@ -116,8 +116,8 @@ pub(super) fn has_room(proposals: &Proposals) -> bool {
         && proposals.scan_keys() <= PROPOSALS_SCAN_KEYS_MAX - TXN_SCAN_KEYS_MAX
 }
 
-/// Whether the reserve of [`has_room`] takes a small command. Half of it is left to the callers
-/// that do not wait.
+/// Whether the reserve that [`has_room`] leaves can accept a small command. Half of the reserve is
+/// kept for the callers that do not wait for room.
 pub(super) fn has_reserve(proposals: &Proposals) -> bool {
     proposals.own().0 < PROPOSALS_WAITING_MAX - PROPOSALS_RESERVED
 }

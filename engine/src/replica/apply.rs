@@ -78,16 +78,16 @@ pub(super) struct Committed {
     pub(super) begun: Option<Box<Begun>>,
 }
 
-/// What the slices of an entry so far leave to the next.
+/// The state of an entry that is partly applied, carried from one slice to the next.
 pub(super) struct Begun {
-    /// `None` if the command is that of the entry's proposal.
+    /// The decoded command. `None` if the command is taken from the entry's proposal instead.
     resolved: Option<Resolved>,
     took: Duration,
     paused: MonoTime,
 }
 
-/// For how long a turn applies entries. All writes wait for an entry that has begun, so it gets as
-/// much time as the other tasks have had.
+/// How long a turn may apply entries. All writes wait for an entry that is partly applied, so that
+/// entry gets as much time as the other tasks have had since its last slice.
 fn time_max(begun: Option<&Begun>, now: MonoTime) -> Duration {
     begun.map_or(TURN_TIME_MAX, |it| {
         now.since(it.paused).clamp(TURN_TIME_MAX, TIME_SLICE_URGENT_MAX)
@@ -168,7 +168,7 @@ impl Replica {
                 core.apply.hashes.record(index, state.rolling_hash().value());
             }
             count += 1;
-            // Readers of a lease's keys need a pause between two long entries.
+            // Stop after a long entry too: readers of a lease's keys wait until none is half done.
             if clock.since(start) > time_max || took.is_some() || core.members_changed {
                 has_more = !core.apply.queue.is_empty();
                 break;
@@ -237,11 +237,11 @@ impl Replica {
         };
         let (command, is_patched) = (applying.command, PatchedTxn::is_in(&entry.data));
         if is_patched {
-            // A member without sharing that catches up would take many times its peers' memory.
+            // With sharing off, expanding every patch could take many times the peers' memory.
             state.mvcc.share_from(self.config.whole_bytes_max() / WHOLE_PATCHES_DIVISOR);
         }
         if matches!(command, Command::Fence { .. } | Command::History { .. }) {
-            // The pruning of a backup keeps the state before such an entry.
+            // Backups need this position, because their pruning keeps the state before the entry.
             self.remember_position(state);
         }
         let is_revoke = matches!(command, Command::LeaseRevoke(_));
@@ -256,7 +256,7 @@ impl Replica {
             *begun = Some(Box::new(Begun { resolved, took, paused: now }));
             return Ok(None);
         };
-        // Until the hash is seeded, every native entry changes the version of the member list.
+        // Until a store from etcd has a rolling hash, native entries change the members' version.
         core.members_changed |= is_unseeded && applying.rules == Rules::Native;
         self.follow_mixed(core, state);
         if is_patched {
@@ -284,7 +284,8 @@ impl Replica {
                 self.lessor.borrow_mut().on_applied(command, reply);
             }
             Command::Auth(change) => {
-                // A login at etcd has no time. One that is caught up on at a start counts as old.
+                // A login through etcd has no timestamp. It counts as new, unless this member is
+                // still catching up after its start, in which case it counts as old.
                 let now_ns = if self.lifecycle.check().is_ok() { self.io.wall().0 } else { 0 };
                 let proposed_ns = Envelope::of(&entry.data).map_or(now_ns, |it| it.time_ns);
                 let age = Duration::from_nanos(self.io.wall().0.saturating_sub(proposed_ns));

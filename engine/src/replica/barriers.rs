@@ -12,8 +12,8 @@ use super::turn::{Core, View};
 use super::{ExportError, Replica};
 use crate::error::Error;
 
-/// For an answer that etcd gives from the member's own state. Clients can expect etcd's leader
-/// to have every acknowledged write, but here a follower may commit first. So this is a
+/// The barrier for a call that etcd answers from the member's own state. Clients can expect etcd's
+/// leader to have every acknowledged write, but here a follower may commit first. So this is a
 /// `read_barrier` for as long as the member leads and may lack such a write. Any other member
 /// answers at once, as in etcd.
 ///
@@ -33,9 +33,9 @@ pub async fn leader_barrier(replica: &Replica) -> Result<(), Error> {
 
 /// Waits until a snapshot would have every acknowledged write, and returns whether it does.
 ///
-/// As in etcd, a member that cannot confirm this is saved all the same, because it may have the
-/// last copy. It waits for an election timeout at most. Only a leader that is new or may trail
-/// its followers waits longer, for as long as it leads a quorum that can store entries.
+/// As in etcd, a member that cannot confirm this still serves the snapshot, because it may have the
+/// last copy of the data. It waits for an election timeout at most. Only a leader that is new or
+/// may trail its followers waits longer, for as long as it leads a quorum that can store entries.
 ///
 /// # Errors
 /// `Behind` if such a leader has not caught up within the request timeout.
@@ -57,8 +57,9 @@ pub async fn snapshot_barrier(replica: &Replica) -> Result<bool, ExportError> {
     Ok(false)
 }
 
-/// Whether this member leads, and has committed or announced an entry that it has not applied.
-/// A new leader may also lack what its predecessor has committed, but so may etcd's.
+/// Whether this member leads, and a follower may have applied an entry that it has not: one that it
+/// has committed, or has announced as durable so that a follower can commit it. A new leader may
+/// also lack what its predecessor has committed, but so may etcd's.
 fn may_trail_followers(view: View, lifecycle: &Lifecycle, core: &RefCell<Core>) -> bool {
     view.is_leader
         && !view.sole_voter

@@ -15,7 +15,7 @@
 use crate::peer::frame::{CheckpointPhase, DiskHealth};
 use crate::types::MemberId;
 
-/// A voter's place among the others.
+/// A voter's position in the queue for writing a checkpoint.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Place {
     pub(super) has_peers: bool,
@@ -37,7 +37,7 @@ pub(super) fn place(
         place.has_waiting_peer |= is_waiting;
         ahead += u64::from(disk.checkpoint == CheckpointPhase::Writing || (is_waiting && id < own));
     }
-    // As many write at once as a quorum can do without.
+    // As many voters may write a checkpoint at once as a quorum can do without.
     let at_once = (voters_count.saturating_sub(1) / 2).max(1);
     Place { rounds_ahead: ahead / at_once as u64, ..place }
 }

@@ -75,7 +75,7 @@ pub(super) struct Checkpointer {
     forced: Cell<bool>,
     /// Set if the next checkpoint must be written even if nothing was applied since the last.
     is_outdated: Cell<bool>,
-    /// Set while such a checkpoint is being written.
+    /// Set while a checkpoint that `is_outdated` has asked for is being written.
     is_renewing: Cell<bool>,
     /// The checkpoints that `run_once` could not write.
     failures: Cell<u64>,
@@ -86,7 +86,8 @@ pub(super) struct Checkpointer {
     /// The highest `replay_bytes_max` since the last checkpoint. A compaction that shrinks the
     /// state can make a checkpoint due, but not urgent: the WAL is no larger than it was before.
     replay_bytes_peak: Cell<u64>,
-    /// Cleared if the checkpoint in progress was requested, or a snapshot waits for its end.
+    /// Whether the checkpoint in progress may sleep between its time slices. False if it was
+    /// requested explicitly, or a snapshot waits for its end.
     may_rest: Cell<bool>,
     /// Set if a snapshot or a defragmentation waits for the checkpoint in progress.
     is_awaited: Cell<bool>,
@@ -94,7 +95,7 @@ pub(super) struct Checkpointer {
     idle_from: Cell<MonoTime>,
     /// The Raft index of the newest checkpoint.
     last_index: Cell<RaftIndex>,
-    /// That of the one before it.
+    /// The Raft index of the checkpoint before the newest.
     previous_index: Cell<RaftIndex>,
     /// The lowest index that a connected follower still needs.
     retained_from: Cell<Option<RaftIndex>>,
@@ -110,15 +111,18 @@ pub(super) struct Checkpointer {
 struct LastFile {
     path: PathBuf,
     bytes: u64,
-    /// Whether this process wrote it. Another may be a copy, and so sparse or read-only.
+    /// Whether this process wrote the file. If not, it may come from a copy, and so be sparse or
+    /// read-only.
     is_own: bool,
 }
 
-/// The files that the newest checkpoint has replaced, while they keep their names.
+/// The files that the newest checkpoint has replaced. They are kept for a while, in case a program
+/// is copying the directory.
 struct Superseded {
     /// The file name of the newest checkpoint.
     by: String,
-    /// The previous checkpoint, which becomes the next reserve. Until then there is no other (SR2).
+    /// The previous checkpoint, whose file becomes the reserved space for the next one. Until then
+    /// there is no other reserve (SR2).
     previous: Option<LastFile>,
     kept_until: MonoTime,
 }
@@ -190,7 +194,8 @@ impl Checkpointer {
         let path = self.directory.join(&record.file);
         let bytes = self.io.disk().size(&path).await.ok().flatten();
         if let Some(bytes) = bytes {
-            // The WAL may have taken the size from a superseded checkpoint.
+            // Correct the size, which the WAL's recovery may have taken from a superseded
+            // checkpoint.
             wal.set_newest_checkpoint_bytes(bytes);
         }
         self.last_file.replace(bytes.map(|bytes| LastFile { path, bytes, is_own: false }));
@@ -251,7 +256,7 @@ impl Checkpointer {
         self.trigger.notify();
     }
 
-    /// Stops the checkpoint in progress from yielding the device.
+    /// Makes the checkpoint in progress stop slowing down for the sake of WAL writes.
     pub(super) fn hurry(&self) {
         self.is_awaited.set(true);
     }
@@ -266,7 +271,8 @@ impl Checkpointer {
         self.last_file.borrow().as_ref().map(|file| file.path.clone())
     }
 
-    /// Requests a checkpoint that begins after this call, because the state is stored differently.
+    /// Requests a checkpoint that begins after this call, even if no entry was applied since the
+    /// last one, because the state is now stored differently.
     pub(super) fn renew(&self) {
         self.is_outdated.set(self.mode != Mode::Memory);
         self.trigger.notify();
@@ -332,7 +338,8 @@ impl Checkpointer {
         }
     }
 
-    /// Called at every tick and for every status of a peer.
+    /// Updates this member's position in the checkpoint queue. Called at every tick and for every
+    /// status of a peer.
     pub(super) fn set_place(&self, place: Place) {
         self.place.set(place);
         if self.phase.get() == CheckpointPhase::Waiting {
@@ -356,8 +363,9 @@ impl Checkpointer {
         }
     }
 
-    /// The wait is limited in WAL bytes, not in time, so it suits a disk of any speed. A member
-    /// further back waits longer: those behind a stuck one do not give up together.
+    /// Waits until the peers ahead of this member in the queue have written their checkpoints. The
+    /// wait is limited in WAL bytes, not in time, so it suits a disk of any speed. A member further
+    /// back may wait longer, so that the members behind a stuck one do not all give up together.
     async fn await_peers(&self, store: Store<'_>, tell: &dyn Fn()) {
         let allowed = self.replay_bytes_allowed(store);
         let step = allowed / CHECKPOINT_DELAY_DIVISOR;
@@ -385,7 +393,8 @@ impl Checkpointer {
         }
     }
 
-    /// Whether a checkpoint is due, but only by less than `excess_bytes` of WAL.
+    /// Whether a checkpoint that is due may still be delayed: nothing needs it urgently, and the
+    /// WAL is less than `excess_bytes` past the threshold.
     fn may_delay(&self, store: Store<'_>, excess_bytes: u64) -> bool {
         let bytes_max = self.replay_bytes_allowed(store).saturating_add(excess_bytes);
         self.is_due(store)
@@ -404,8 +413,9 @@ impl Checkpointer {
             || self.replay_bytes(store.wal) > self.replay_bytes_allowed(store) / 2 * 3
     }
 
-    /// Whether clients write, and nothing needs the checkpoint in progress sooner. A part of it is
-    /// `done`, and it began at a replay cost of `replay_start`.
+    /// Whether the checkpoint in progress may slow down to leave the disk to WAL writes: clients
+    /// are writing, and nothing needs the checkpoint sooner. `done` is its progress, and
+    /// `replay_start` was the replay cost when it began.
     fn may_yield_device(&self, store: Store<'_>, done: Fraction, replay_start: u64) -> bool {
         let grown = self.replay_bytes(store.wal).saturating_sub(replay_start);
         let used = Fraction::of(CHECKPOINT_ROUND_DIVISOR * grown, self.replay_bytes_allowed(store));
@@ -495,7 +505,8 @@ impl Checkpointer {
                 tracing::warn!("no storage space for a checkpoint; waiting for it");
                 while !self.has_space(store).await {
                     self.failures.update(|count| count + 1);
-                    // A snapshot that is being received has the reserve, and will free the WAL.
+                    // Lend the WAL space from the reserve, unless a snapshot is being received.
+                    // That snapshot is using the reserve, and will free the WAL.
                     if !self.is_busy.get() {
                         let _exclusive = self.exclusive(store.wal).await;
                         self.loan.grant(store.wal).await;
@@ -530,7 +541,8 @@ impl Checkpointer {
         }
         wal.reserve_checkpoint_space(state.borrow().checkpoint_bytes());
         let reserve = wal.take_reserve().await;
-        // A checkpoint that fails is tried again, whatever made it due.
+        // The peak size can be reset already, because a checkpoint that fails is retried whatever
+        // made it due.
         state.borrow_mut().restart_peak();
         let (written, took) = match self.write_and_record(store, reserve.as_deref()).await {
             Ok(completed) => completed,
@@ -597,7 +609,8 @@ impl Checkpointer {
         self.remove_others(wal, &by).await;
     }
 
-    /// Waits until no checkpoint is being written or received, and only the newest is left.
+    /// Acquires the right to write a checkpoint. Waits until no checkpoint is being written or
+    /// received, and removes the superseded files.
     pub(super) async fn exclusive(&self, wal: &Wal) -> Exclusive<'_> {
         while self.is_busy.replace(true) {
             self.may_rest.set(false);
@@ -692,7 +705,8 @@ impl Checkpointer {
         header: Header,
         reserve: Option<&Path>,
     ) -> io::Result<Written> {
-        // Until removal goes on, the cursor reads the keys as they are now.
+        // While history removal is paused, the cursor reads the keys as they are now, despite later
+        // writes.
         let paused = store.compactor.pause(store.state);
         let metadata = store.state.borrow().metadata();
         let mut cursor = ExportCursor::new(&store.state.borrow().mvcc, ExportForm::Patched);

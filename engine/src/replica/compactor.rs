@@ -5,7 +5,7 @@
 //! called a *removal*. The compactor assumes that compactions come at regular intervals. While
 //! clients are writing, it paces the removal to finish halfway to the next compaction.
 //!
-//! A removal waits for readers that have pinned the old versions, unless writes need the room
+//! A removal waits for readers that have pinned the old versions, unless writes need the space
 //! (`fullness::Relief`). The compactor changes only the state that it is given.
 //!
 //! Invariant CO1: a removal does not finish while a checkpoint has paused it.
@@ -61,7 +61,8 @@ impl Compactor {
         self.work.notify();
     }
 
-    /// Called after writes, which can use up the room faster than a blocked removal polls.
+    /// Called after writes. Wakes a removal that is blocked by readers if space is getting short,
+    /// because writes can use it up faster than the removal polls.
     #[inline]
     pub(super) fn on_applied(&self, state: &State) {
         if self.is_needed(state) && state.mvcc.removal_is_blocked() {
@@ -94,8 +95,9 @@ impl Compactor {
         done.await;
     }
 
-    /// Waits for a removal to be scheduled and runs it to completion. While it is held up, it
-    /// calls `make_room`, which returns true if it may go on.
+    /// Waits for a removal to be scheduled and runs it to completion. While readers or a checkpoint
+    /// hold it up, it calls `make_room`, which returns true if the removal should try again at
+    /// once.
     pub(super) async fn run_once(
         &self,
         io: &Io,
@@ -137,7 +139,8 @@ impl Compactor {
             && (state.mvcc.is_removal_hurried() || state.nears_quota() || state.alarms.no_space())
     }
 
-    /// The part of the time to the deadline that has passed. Each compaction sets a new deadline.
+    /// The fraction of the time until the removal's deadline that has passed. Each compaction sets
+    /// a new deadline.
     fn used_time(&self, now: MonoTime, state: &State) -> Fraction {
         let compacted = state.mvcc.compacted();
         let (since, allowed) = match self.schedule.get() {
@@ -152,7 +155,7 @@ impl Compactor {
     fn pace(&self, state: &State, used: Fraction, is_disk_short: bool) -> Pace {
         match state.mvcc.removal_progress() {
             _ if self.is_awaited() || state.mvcc.is_removal_hurried() => Pace::Urgent,
-            // The next compaction has come.
+            // The next compaction has arrived before this removal was done.
             None => Pace::Urgent,
             Some(_) if is_disk_short || self.is_needed(state) => Pace::Eager,
             Some((done, all)) => Pace::Deadline { done: Fraction::of(done, all), used },

@@ -25,14 +25,14 @@ use crate::wal::Wal;
 /// The segments that the WAL has borrowed from the checkpoint reserve.
 #[derive(Default)]
 pub(super) struct Loan {
-    /// Their number. `None` while a checkpoint fits.
+    /// The number of borrowed segments. `None` while a checkpoint fits on the disk.
     segments: Cell<Option<u32>>,
     /// The size of an entry that waits for another segment.
     wanted_bytes: Cell<Option<usize>>,
 }
 
 impl Loan {
-    /// `None` unless a checkpoint waits for disk space.
+    /// The number of borrowed segments; `None` unless a checkpoint waits for disk space.
     #[inline]
     pub(super) fn segments(&self) -> Option<u32> {
         self.segments.get()
@@ -43,7 +43,8 @@ impl Loan {
         self.wanted_bytes.set(Some(bytes));
     }
 
-    /// Serves the request. The caller has found that no checkpoint fits, and none is being written.
+    /// Lends the WAL a segment, if one was requested. The caller has found that no checkpoint fits,
+    /// and none is being written.
     pub(super) async fn grant(&self, wal: &Wal) {
         let before = self.segments().unwrap_or(0);
         self.segments.set(Some(before));
@@ -51,17 +52,18 @@ impl Loan {
             && wal.borrow_segment(bytes).await
         {
             self.segments.set(Some(before + 1));
-            // The same entry has asked again meanwhile.
+            // Drop the request that the same entry may have repeated during the wait.
             self.wanted_bytes.set(None);
         }
     }
 
-    /// A follower has no choice in what it stores, so that does not count when it leads later.
+    /// Resets the count on a follower. It has no choice in what it stores, so its borrowed segments
+    /// must not count against it when it leads later.
     pub(super) fn forgive(&self) {
         self.segments.update(|segments| segments.map(|_| 0));
     }
 
-    /// A checkpoint fits again.
+    /// Ends the loan, because a checkpoint fits again.
     pub(super) fn end(&self) {
         self.segments.set(None);
     }

@@ -45,7 +45,7 @@ pub(super) struct DiskMonitor {
     room_since: MonoTime,
     /// When a write first had to wait in the current shortage.
     blocked_since: Option<MonoTime>,
-    /// Whether that was at least `SPACE_WAIT_MAX` ago.
+    /// Whether `blocked_since` was at least `SPACE_WAIT_MAX` ago.
     has_waited: bool,
     /// The writes that were refused in the current shortage.
     refusals: u64,
@@ -58,7 +58,7 @@ pub(super) struct SpaceSample {
     pub(super) is_short: bool,
     /// The smallest write still fits.
     pub(super) admits_writes: bool,
-    /// The oldest queued write does not.
+    /// The oldest queued write does not fit.
     pub(super) holds_write: bool,
 }
 
@@ -136,7 +136,7 @@ impl DiskMonitor {
         self.stall
     }
 
-    /// The room, and for how long it has been the same.
+    /// The state of the free space, and for how long it has been the same.
     pub(super) fn room(&self, now: MonoTime) -> (Room, Duration) {
         (self.room, now.since(self.room_since))
     }

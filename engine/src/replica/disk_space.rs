@@ -20,7 +20,8 @@ use crate::state::quota::adds_data;
 use crate::state::{Command, State};
 use crate::wal::{ENTRY_OVERHEAD_BYTES, Wal};
 
-/// What entries leave free at the very end of the WAL, for votes and the checkpoint record.
+/// The bytes that entries must leave free at the very end of the WAL, for votes and the checkpoint
+/// record.
 const LAST_BYTES: u64 = WAL_TAIL_RESERVE_BYTES / 4;
 
 /// The parts of a replica that know about space.
@@ -41,20 +42,22 @@ impl DiskSpace<'_> {
                 || self.wal.admits_write(ahead.saturating_add(bytes)))
     }
 
-    /// Whether such a write may be queued.
+    /// Whether a write of `bytes`, after `ahead` bytes of others, may be queued. If space is short,
+    /// this requests a checkpoint.
     #[inline]
     pub(super) fn admits(self, state: &State, ahead: usize, bytes: usize) -> bool {
         if self.space_for(ahead, bytes) {
             return true;
         }
-        // The state may have shrunk since the last batch.
+        // Update the reservation and try again: the state may have shrunk since the last batch.
         self.reserve(state, 0);
         self.checkpointer.request_space();
         self.space_for(ahead, bytes)
     }
 
-    /// Reserves the space for a checkpoint of `state` after `sent_bytes` of unapplied entries.
-    /// Returns the size at which the next batch must take no more writes that add data.
+    /// Reserves the space for a checkpoint of `state` plus `sent_bytes` of unapplied entries.
+    /// Returns by how much the state can still grow, which limits the writes that add data in the
+    /// next batch.
     pub(super) fn reserve(self, state: &State, sent_bytes: usize) -> u64 {
         self.wal.set_tombstone_bytes(state.mvcc.tombstone_bytes(DISK_TOMBSTONES_MAX));
         self.wal.reserve_checkpoint_space(state.checkpoint_bytes() + sent_bytes as u64);
@@ -101,17 +104,18 @@ impl DiskSpace<'_> {
     }
 
     /// Tries to end a shortage while no write arrives: `state` may have shrunk meanwhile.
-    /// `is_needed` tells that the other voters with room are no quorum.
+    /// `is_needed` is true if no quorum has disk space without this member.
     pub(super) fn relieve(self, state: &State, is_needed: bool) {
         if self.wal.is_short_of_space() {
-            // The last checkpoint may have kept segments for a follower, and then no other is due.
+            // Release again: the last checkpoint may have kept segments for a follower, and no
+            // further checkpoint is due that would release them.
             self.checkpointer.release(self.wal);
         }
         if !self.wal.admits_write(0) {
             self.reserve(state, 0);
             self.checkpointer.request_space();
             if is_needed && !self.wal.has_capacity(0, 0, LAST_BYTES) {
-                // Not even an election could be logged.
+                // Not even an election could be logged, so ask to borrow a segment.
                 self.checkpointer.loan.request(0);
             }
         }
@@ -143,7 +147,8 @@ impl DiskSpace<'_> {
         let fits = match &next.command {
             _ if is_little && borrowed > 1 => false,
             Command::DeleteRange(_) if is_little => has_capacity(3 * LAST_BYTES),
-            // An expiry or a transaction: a busy cluster's own would use up the reserve.
+            // A lease revocation or a transaction that frees little must wait. A busy cluster makes
+            // so many of them by itself that they would use up the tail reserve.
             _ if is_little => false,
             Command::Compact(_) => has_capacity(LAST_BYTES),
             _ => has_capacity(2 * LAST_BYTES),
@@ -170,8 +175,9 @@ impl DiskSpace<'_> {
     /// after `ahead` bytes of others. A large entry is taken only alone. An entry that waited in
     /// the WAL for a segment would also hold up the checkpoint record that frees space.
     ///
-    /// The follower borrows a segment only if it `is_needed` for a quorum. Otherwise it keeps its
-    /// reserve for the snapshot that it gets once the others have deleted keys.
+    /// The follower borrows a segment from its checkpoint reserve only if it `is_needed` for a
+    /// quorum. Otherwise it keeps the reserve for the snapshot that it gets once the others have
+    /// deleted keys.
     pub(super) fn limit_entries(
         self,
         state: &State,
@@ -208,7 +214,7 @@ impl DiskSpace<'_> {
     }
 }
 
-/// What the client of a write is told that `wal` does not admit.
+/// The error for the client of a write that `wal` does not admit.
 pub(super) fn refusal(wal: &Wal) -> Reason {
     if wal.fault().is_some() { Reason::CannotCreateFile } else { Reason::NoSpace }
 }

@@ -180,8 +180,8 @@ impl Export {
         }
     }
 
-    /// An expired pin stays live until a removal runs, so a slow client fails only if it is in the
-    /// way.
+    /// Extends the pin after progress, within the export's time limit. An expired pin stays live
+    /// until a removal runs, so a slow client fails only if it is in the way.
     fn renew_pin(&mut self) {
         let (state, now) = (self.replica.state.borrow(), self.replica.io.now());
         if state.mvcc.compacted() == self.header.compacted {

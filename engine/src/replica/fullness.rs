@@ -49,7 +49,7 @@ impl Resource {
     }
 }
 
-/// The used part of each resource that has a limit. This reads a file.
+/// The used fraction of each resource that has a limit. This reads a file.
 pub(super) fn ratios(
     state: &State,
     memory: Option<&MemoryGuard>,
@@ -67,11 +67,12 @@ pub(super) fn ratios(
     ratios.filter_map(|(resource, ratio)| Some((resource, ratio?)))
 }
 
-/// Acts against a shortage that one waiting removal would end.
+/// Ends a shortage of quota or memory that a pending history removal would cure, by hurrying the
+/// removal and then ending the reads that hold it up.
 pub(super) struct Relief<'a> {
     config: &'a ReplicaConfig,
     memory: Option<&'a MemoryGuard>,
-    /// The most bytes that were left during the shortage.
+    /// The most free bytes that were seen during this shortage.
     most_room: Cell<u64>,
 }
 
@@ -87,7 +88,8 @@ impl<'a> Relief<'a> {
         Relief { config, memory, most_room: Cell::new(0) }
     }
 
-    /// Takes the next step, if there is one. The removal `is_paused` during a checkpoint.
+    /// Takes the next step against the shortage, if there is one. `is_paused` is true while a
+    /// checkpoint has paused the removal.
     pub(super) fn step(&self, state: &mut State, is_paused: bool, now: MonoTime) -> Option<Step> {
         let (resource, held_bytes, room) = shortage(self.memory, state)?;
         self.most_room.update(|most| most.max(room));
@@ -110,26 +112,29 @@ impl<'a> Relief<'a> {
         Some(Step::EndedPins)
     }
 
-    /// The highest priority that gives way while `room` bytes are left.
+    /// The highest priority of the readers that may be ended while `room` bytes are left.
     fn priority_max(&self, has_alarm: bool, is_paused: bool, room: u64, now: MonoTime) -> Priority {
         let enough = (self.most_room.get() / 4 * 3).max(self.config.max_request_bytes as u64);
         match is_paused {
-            // The store cannot grow, and its operator may be saving it.
+            // The alarm stops the store from growing, and its operator may be saving it, so end
+            // only stalled readers.
             _ if has_alarm => Priority::Stalled,
-            // The checkpoint holds what an export does.
+            // Ending an export would free nothing, because the checkpoint holds the same history.
             true => Priority::Read,
-            // Writes are not using the room up, and the next one fits.
+            // Spare the exports: writes are not using the room up, and the next one fits.
             false if room > enough => Priority::Read,
             false => Priority::Export(now),
         }
     }
 }
 
-/// A resource that is nearly used up and whose room the pending removal would at least triple, with
-/// the bytes that it would free and those that are left. This reads a file.
+/// Finds a resource that is nearly used up, and whose free room the pending removal would at least
+/// triple. Also returns the bytes that the removal would free, and those that are free now. This
+/// reads a file.
 fn shortage(memory: Option<&MemoryGuard>, state: &State) -> Option<(Resource, u64, u64)> {
     let (logical, stored) = held_bytes(&state.mvcc);
-    // The stores' part of the memory does not count compacted history.
+    // Use the memory of the whole process, because the stores' own accounting leaves out compacted
+    // history.
     let process = memory.map(|memory| memory.usage()[1]);
     let all =
         [(Resource::Quota, state.quota_usage(), logical), (Resource::Memory, process, stored)];
@@ -152,6 +157,7 @@ mod tests {
     use crate::replica::Mode;
     use crate::replica::tests::harness::config;
 
+    /// An export is ended only if writes are using up the room, and ending it would help them.
     /// Sizes are in KiB, and a request has at most 16.
     #[test]
     fn an_export_gives_way_only_if_that_helps_writes() {

@@ -33,7 +33,7 @@ pub(super) struct DirectoryWatch {
 }
 
 impl DirectoryWatch {
-    /// Begins to guard the directories of `wal`. A memory keyspace never does.
+    /// Begins to watch the directories of `wal`. It is never called in memory mode.
     pub(super) async fn begin(&self, wal: &Wal) {
         let guard = wal.guard().await;
         self.guard.get_or_init(|| guard);

@@ -50,7 +50,8 @@ pub(super) struct Lessor {
     deadlines: Deadlines,
     /// The term in which this member leads; `None` if it does not, and then there are no deadlines.
     term: Option<u64>,
-    /// The first lease that may lack a deadline in this term, and the time from which TTLs count.
+    /// While a new leader is still giving its leases their deadlines: the first lease that may lack
+    /// one, and the time from which the TTLs count.
     promotion: Option<(LeaseId, MonoTime)>,
     /// The revocations that this member has put into the log and not applied, by index.
     proposed_revokes: VecDeque<(u64, LeaseId)>,
@@ -60,7 +61,8 @@ pub(super) struct Lessor {
     expired: VecDeque<LeaseId>,
     /// Revocations in flight, with the key count of each lease.
     revoking: BTreeMap<LeaseId, usize>,
-    /// Keep-alives of expired leases. They complete when the revocation is applied.
+    /// Keep-alives that have arrived for expired leases. They complete when the revocation is
+    /// applied.
     keep_alives: BTreeMap<LeaseId, Vec<Promise<()>>>,
     /// On a follower, who waits for the leader's response, by request id.
     askers: BTreeMap<u64, Promise<Option<i64>>>,
@@ -73,7 +75,8 @@ pub(super) struct Lessor {
 pub(super) struct Question {
     pub(super) id: LeaseId,
     pub(super) renews: bool,
-    /// The term that the asking follower has confirmed, if it makes a quorum with the leader.
+    /// The term of the follower that asks, if that follower and the leader are a quorum. The
+    /// request itself then confirms the leadership.
     pub(super) confirmed: Option<u64>,
 }
 
@@ -94,7 +97,8 @@ pub(super) struct Request {
 }
 
 pub(super) enum Answer {
-    /// The renewed TTL, or 0 for an unknown lease. Without a renewal, the time left, or -1.
+    /// For a renewal: the TTL, or 0 for an unknown lease. Otherwise: the time left, or -1 for an
+    /// unknown lease.
     Seconds(i64),
     /// The lease has expired. The caller responds with 0 after `revoked`, if it `still_leads`.
     Expired { revoked: Receipt<()> },
@@ -119,7 +123,8 @@ impl Lessor {
         }
     }
 
-    /// Follows a change of the leader. Returns whether the promotion needs another turn.
+    /// Called after each turn. Resets the deadlines if this member has gained or lost leadership,
+    /// and gives the next slice of leases their deadlines. Returns whether that needs another turn.
     #[inline]
     pub(super) fn end_turn(&mut self, view: View, state: &State) -> bool {
         // A new leader knows all leases only after it has applied an entry of its own term.
@@ -182,7 +187,7 @@ impl Lessor {
         }
     }
 
-    /// Takes a request; `None` unless this member leads.
+    /// Accepts a request to renew a lease or to read its TTL; `None` unless this member leads.
     #[inline]
     pub(super) fn accept(
         &mut self,
@@ -193,14 +198,15 @@ impl Lessor {
         let (Question { id, renews, confirmed }, term) = (question, self.term?);
         let is_confirmed = confirmed == Some(term) && self.is_settled(id, state);
         let request = Request { id, renews, term, must_confirm: !view.sole_voter && !is_confirmed };
-        // The promotion may not have reached this lease yet.
+        // A new leader may not have given this lease its deadline yet.
         if let Some((_, since)) = self.promotion
             && let Some(lease) = state.leases.get(id)
         {
             self.deadlines.adopt(id, state.effective_ttl_s(lease), since);
         }
         if renews && request.must_confirm {
-            // The request arrived in time, however long the confirmation takes.
+            // Renew at once as well, so that the lease does not expire during the confirmation. The
+            // request arrived in time.
             self.answer(request);
         }
         Some(request)
@@ -212,7 +218,8 @@ impl Lessor {
         view.applied < view.commit && !(request.renews && self.is_settled(request.id, state))
     }
 
-    /// Whether the lease exists, and will after all entries of the log, committed or not.
+    /// Whether the lease exists, and will still exist after all entries of the log, committed or
+    /// not.
     fn is_settled(&self, id: LeaseId, state: &State) -> bool {
         state.leases.contains(id) && !self.proposed_revokes.iter().any(|(_, it)| *it == id)
     }
@@ -221,7 +228,8 @@ impl Lessor {
         self.term == Some(request.term)
     }
 
-    /// Reads the deadline, or resets it unless it has passed. `None` after the term's end (LE2).
+    /// Answers a request: reads the time left, or renews the lease unless it has expired. `None` if
+    /// the request's term has ended (LE2).
     pub(super) fn answer(&mut self, request: Request) -> Option<Answer> {
         let (id, now) = (request.id, self.still_leads(request).then(|| self.now())?);
         if !request.renews {
@@ -254,7 +262,8 @@ impl Lessor {
         self.askers.remove(&request)
     }
 
-    /// The leader or the link to it is new, so everyone must ask again.
+    /// Drops the requests that wait for the leader's response. The leader or the link to it is new,
+    /// so their callers must ask again.
     pub(super) fn drop_askers(&mut self) {
         self.askers.clear();
     }
@@ -345,7 +354,7 @@ impl Lessor {
 /// paused machine. A keep-alive that sat in its socket during a stall must not count as late.
 #[derive(Default)]
 struct LeaseClock {
-    /// At most `LEASE_TICK` ago, unless the shard was stalled.
+    /// When the clock was last read: at most `LEASE_TICK` ago, unless the shard was stalled.
     last_read: MonoTime,
     stalled: Duration,
     /// While it is set, all time counts as stalled.
@@ -368,7 +377,9 @@ mod tests {
     use crate::replica::tests::harness::{Harness, config};
     use crate::state::StateConfig;
 
-    /// Leases 1 and 2 exist, and a committed entry that is not applied yet revokes 2.
+    /// A lease request is answered only in its term, and waits for unapplied entries only if they
+    /// may affect it. Leases 1 and 2 exist, and a committed entry that is not applied yet revokes
+    /// 2.
     #[test]
     fn a_request_is_answered_in_its_term_and_waits_for_entries_that_concern_it() {
         Harness::new(1).run(|io| async move {

@@ -44,7 +44,8 @@ impl Lifecycle {
         }
     }
 
-    /// Notes that the fence, if one is needed, is no longer up to `Replica::ready`.
+    /// Notes that `Replica::ready` has no revision fence left to commit, so that the leader may now
+    /// propose commands of its own.
     pub(super) fn end_recovery(&self) {
         self.is_past_recovery.set(true);
     }
@@ -96,7 +97,8 @@ impl Lifecycle {
         self.fail_in_log(cause);
     }
 
-    /// As `fail`, for a log that cannot be written or applied. Only such a cause lacks a next step.
+    /// As `fail`, for a log that cannot be written or applied. Only such a cause comes without
+    /// advice for the operator.
     pub(super) fn fail_in_log(&self, cause: String) {
         self.has_log_failed.set(self.has_log_failed() || !self.has_failed());
         self.fail(cause);

@@ -35,7 +35,8 @@ use crate::wal;
 /// What a replica remembers for the readers of its log.
 #[derive(Default)]
 pub(super) struct LogReaders {
-    /// Recent positions, by ascending index. A backup can end a segment only where it gets one.
+    /// Recent positions, by ascending index. A backup can end one of its log segments only at such
+    /// a position.
     positions: RefCell<VecDeque<Position>>,
     /// Bytes appended since a position was last due.
     appended_bytes: Cell<u64>,
@@ -102,7 +103,8 @@ impl Replica {
             is_upgraded: history.is_some_and(|history| {
                 matches!(history.origin, Origin::Upgrade | Origin::Conversion(_))
             }),
-            // Without an id, members that started from different checkpoints may not agree on it.
+            // Report no fence without a history id, because members that started from different
+            // checkpoints may then disagree on it.
             fenced: history.map_or(0, |_| state.fenced.0),
             keys: Some(state.mvcc.keys_count()),
         };
@@ -122,7 +124,7 @@ impl Replica {
     }
 
     /// Keeps the log from `index` on for `reader`, instead of what it asked for before (LX3). With
-    /// too many readers, the one that has been silent the longest loses its share.
+    /// too many readers, nothing more is kept for the one that has been silent the longest.
     pub fn retain_log(&self, reader: u64, index: RaftIndex) {
         let mut retained = self.log_readers.retained.borrow_mut();
         retained.insert(reader, (index, self.io.now() + BACKUP_RETENTION_TIME));
@@ -135,7 +137,8 @@ impl Replica {
     }
 
     /// Starts an export of the entries after `after`, up to `until` or else the applied index.
-    /// Only after a `read_barrier` does `Forked` rule out that this member is merely behind.
+    /// `Forked` can also mean that this member is merely behind, unless a `read_barrier` came
+    /// first.
     ///
     /// # Errors
     /// Why one of the two positions is not known to be in this member's history (LX2).
@@ -195,7 +198,8 @@ impl Replica {
     async fn prove(&self, position: &Position, current: &Position) -> Result<(), LogError> {
         match (has_hash(position), self.is_mixed()) {
             (false, false) => return Err(LogError::Gone),
-            // No history returns to the mixed mode.
+            // The position is from after a move from etcd, but this cluster is mixed. No history
+            // returns to the mixed mode, so the two differ.
             (true, true) => return Err(LogError::Forked),
             _ => {}
         }
@@ -253,7 +257,8 @@ impl Replica {
         if entries.is_empty() { Err(LogError::Gone) } else { Ok(entries) }
     }
 
-    /// A quorum can commit an entry before this member's own write of it has completed.
+    /// Waits until this member's WAL has the entry at `index`. A quorum can commit an entry before
+    /// this member's own write of it has completed.
     async fn wait_until_written(&self, index: u64) -> Result<(), LogError> {
         let until = self.io.now() + self.config.request_timeout();
         while self.core.borrow().node.status().persisted < index {
@@ -270,8 +275,9 @@ fn has_hash(position: &Position) -> bool {
     position.rolling_hash != RollingHash::UNSEEDED.value()
 }
 
-/// LX5: a position that has neither a hash nor a `digest` gets the `run` of this process, which can
-/// then vouch for it.
+/// Sets the position's `entry_digest`. In a mixed cluster (LX5), a position may have neither a hash
+/// nor a `digest`. It then gets the random id `run` of this process, which can recognize it by
+/// that.
 fn identified(position: Position, run: u64, digest: u64) -> Position {
     let entry_digest = if digest == 0 && !has_hash(&position) { run } else { digest };
     Position { entry_digest, ..position }

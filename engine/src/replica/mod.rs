@@ -48,7 +48,8 @@
 //!   it has reached Raft, the proposer cannot cancel it.
 //! - RP4 After a failed WAL write or sync, every request fails with `Stop` (W7).
 //! - RP5 No revision is assigned above the revision ceiling that is durable in the manifest.
-//! - RP6 If acknowledged writes may have been lost, a fence is applied before any client is served.
+//! - RP6 If acknowledged writes may have been lost, a fence (an entry that jumps the revision ahead
+//!   and compacts all before it) is applied before any client is served.
 
 mod admission;
 mod apply;
@@ -138,12 +139,13 @@ pub struct Replica {
     identity: Identity,
     lifecycle: Lifecycle,
     directory: gone::DirectoryWatch,
-    /// For the tasks that a turn spawns.
+    /// A weak reference to this replica, for the tasks that a turn spawns.
     this: Weak<Replica>,
-    /// Identifies this process in envelopes and to peers.
+    /// A random number that identifies this process, in the envelopes of its log entries and to
+    /// peers.
     run: u64,
-    /// Request ids count up from a number drawn with `run`. An id thus names its run, and a late
-    /// response to an earlier run matches no request, whichever release has sent it.
+    /// Request ids count up from a start that is derived from the random `run`. So a late response
+    /// to an earlier process of this member matches no request, whichever release has sent it.
     last_request: Cell<u64>,
     /// What `ready` still has to do.
     startup: RefCell<Option<open::Startup>>,
@@ -165,7 +167,7 @@ pub struct Replica {
     compactor: Compactor,
     rebaser: Rebaser,
     patcher: RefCell<Patcher>,
-    /// The applied entries that held a patch.
+    /// The number of applied entries that held a value as a patch.
     patched_entries: Cell<u64>,
     /// The number of exports to clients that are in progress.
     exports: Cell<usize>,
@@ -188,7 +190,8 @@ struct Signals {
     room: Notify,
     /// Requests the next block of revisions, because the revision ceiling is near.
     ceiling_low: Notify,
-    /// A revision that apply waits to have reserved.
+    /// The revision that the apply stage needs next. It waits until the ceiling has been raised to
+    /// it.
     revision_needed: Cell<Revision>,
 }
 
@@ -213,7 +216,7 @@ pub struct Status {
     pub member_id: MemberId,
     /// The history that this member belongs to, once its id is known.
     pub history: Option<History>,
-    /// The peers of another history that were heard lately.
+    /// The number of peers with a different history that were heard recently.
     pub conflicts: usize,
     /// The size of the files that this member has given up and not deleted.
     pub set_aside_bytes: u64,
@@ -267,7 +270,7 @@ pub struct Status {
     pub compacted: Revision,
     /// The logical size of keys, values, history, leases and users.
     pub db_size_bytes: u64,
-    /// What they take in memory.
+    /// The memory that the same data really takes, with values shared as patches.
     pub stored_bytes: u64,
     /// The values that serve as bases of patches.
     pub bases_count: u64,
@@ -289,14 +292,16 @@ pub struct Status {
     pub wal: Gauges,
     /// The cause, if the replica has stopped after a failure (W7).
     pub failure: Option<String>,
-    /// Whether that failure is the log's. Any other cause includes the next step.
+    /// Whether the log could not be written or applied. The text of any other failure includes
+    /// advice for the operator.
     pub has_log_failed: bool,
 }
 
 impl Replica {
     /// Admits `command` and queues it behind all earlier commands. Every client write enters here;
     /// `submit_as` and `propose` are wrappers. The permissions of `principal` are checked when the
-    /// command is applied. A `draft` must be that of `command`.
+    /// command is applied. A `draft`, if given, must be the encoding of `command` that the caller
+    /// has prepared.
     ///
     /// `promise` is called once the command is admitted. Its proposer gets the result after the
     /// command is durable, applied and published (RP1). The command is dropped, with
@@ -342,7 +347,7 @@ impl Replica {
         admission::has_room(&self.proposals.borrow()) && self.cluster.mixed.window.has_room()
     }
 
-    /// Like `has_room`, for a small command that frees resources.
+    /// Like `has_room`, for a small command that frees resources. It may use the queue's reserve.
     #[must_use]
     pub fn has_reserve(&self) -> bool {
         admission::has_reserve(&self.proposals.borrow())
@@ -398,8 +403,9 @@ impl Replica {
         self.read_index().await
     }
 
-    /// Like `read_barrier`, but does not wait for an entry that takes several slices. It shows
-    /// that the member has a quorum and applies entries, and is not enough for a read.
+    /// A `read_barrier` for health probes, which does not wait while a long entry is applied in
+    /// several slices. It shows that the member has a quorum and applies entries, but is not enough
+    /// for a read.
     ///
     /// # Errors
     /// As `read_barrier`.
@@ -415,7 +421,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Asks at once, before the result is awaited.
+    /// Requests a read index, and returns a future that waits for it. The request is made at once,
+    /// even before the future is polled.
     fn wait_for_index(&self, wait: Wait) -> impl Future<Output = Result<(), Error>> + use<> {
         let receipt = self.reads.borrow_mut().register(self.io.now(), wait);
         self.signals.turn.notify();
@@ -433,12 +440,14 @@ impl Replica {
         self.state.borrow()
     }
 
-    /// See [`crate::mvcc::Mvcc::set_tallies`]. A snapshot from the leader removes them.
+    /// Sets the key prefixes for which the store counts keys and bytes; see
+    /// [`crate::mvcc::Mvcc::set_tallies`]. A snapshot from the leader clears the list.
     pub fn set_tallies(&self, prefixes: impl Iterator<Item = bytes::Bytes>) {
         self.state.borrow_mut().mvcc.set_tallies(prefixes);
     }
 
-    /// Counts the new tallies, in the background if that takes more than one step.
+    /// Counts the existing keys under the prefixes that `set_tallies` has added, in the background
+    /// if that takes more than one step.
     pub async fn count_tallies(&self) {
         while self.state.borrow_mut().mvcc.count_tallies(crate::limits::TALLY_KEYS_PER_STEP) {
             self.io.yield_background().await;
@@ -452,7 +461,8 @@ impl Replica {
     }
 
     /// Issues a simple token without a log entry, and returns its index. Only this member accepts
-    /// it. The caller has verified the password, and the directory must be gone.
+    /// it. The caller has verified the password. Allowed only after the data directory was deleted
+    /// or moved, when no entry can be logged.
     pub fn issue_local_token(&self, user: &str, digest: TokenDigest) -> RaftIndex {
         assert!(self.lifecycle.is_gone(), "a login bypasses the log only if there is none");
         self.tokens.borrow_mut().issue_local(user, digest, self.state().applied(), self.io.now())
@@ -479,8 +489,9 @@ impl Replica {
         self.compactor.idle().await;
     }
 
-    /// Waits until the compacted history has been removed, also from the bases, and the values have
-    /// moved to better bases. A checkpoint follows, for which this does not wait.
+    /// Defragments the store. Waits until the compacted history has been removed, also from the
+    /// bases that patches refer to, and the values have moved to better bases. A checkpoint
+    /// follows, for which this does not wait.
     ///
     /// # Errors
     /// Memory is short. Some bases with compacted history are left.
@@ -488,8 +499,8 @@ impl Replica {
         self.rebaser.request().await.expect("the replica keeps the promise")
     }
 
-    /// As [`Replica::defragment`], and waits for the checkpoint if a restart without it could bring
-    /// a base back.
+    /// As [`Replica::defragment`], but also waits for the checkpoint if a restart without it could
+    /// bring back a base with deleted bytes.
     ///
     /// # Errors
     /// Memory is short, or the checkpoint has failed.
@@ -555,8 +566,9 @@ impl Replica {
         }
     }
 
-    /// The used part of each resource that has a limit. Writes are refused from 1. This reads a
-    /// file of `/proc`. The disk is missing until the first [`Replica::measure_disks`].
+    /// The used fraction of each resource that has a limit. Writes are refused once it reaches 1.
+    /// This reads a file of `/proc`. The disk is missing until the first
+    /// [`Replica::measure_disks`].
     pub fn fullness(&self) -> impl Iterator<Item = (Resource, f64)> + use<> {
         let (wal, is_refusing) = (self.wal(), self.disk.borrow().is_refusing());
         fullness::ratios(&self.state(), self.memory.as_ref(), wal.as_ref(), is_refusing)
@@ -599,8 +611,8 @@ impl Replica {
 
     /// Registers `callback(from, to)`, which runs after each turn that advanced the revision from
     /// `from` to `to` or compacted (then the two may be equal), before the turn's proposals are
-    /// acknowledged. It also runs when a shortage ends a pin. The callback runs on this shard, may
-    /// read `state`, and must not block.
+    /// acknowledged. It also runs when readers lose their pinned revisions because writes need the
+    /// space. The callback runs on this shard, may read `state`, and must not block.
     pub fn on_publish(&self, callback: impl Fn(Revision, Revision) + 'static) {
         self.hooks.borrow_mut().publish.push(Rc::new(callback));
     }
@@ -610,8 +622,8 @@ impl Replica {
         self.hooks.borrow_mut().observe = Some(Rc::new(observer));
     }
 
-    /// Sets what tells whether a token that etcd has passed on is an administrator's. Until then
-    /// none is.
+    /// Sets the check of whether a token that an etcd member has passed on is an administrator's.
+    /// Until it is set, no token counts as one.
     pub fn set_admin_check(&self, is_admin: impl Fn(&str) -> bool + 'static) {
         self.hooks.borrow_mut().is_admin = Some(Box::new(is_admin));
     }
@@ -657,7 +669,8 @@ impl Replica {
         Ok(receipt)
     }
 
-    /// Encodes a command in a new envelope, and with a patch if it can have one.
+    /// Builds the proposal for a command: encodes it in a new envelope, with its value as a patch
+    /// if possible.
     #[inline]
     fn prepare(
         &self,
@@ -723,7 +736,8 @@ async fn wait_for_result(submitted: Result<Receipt<ProposalResult>, Error>) -> P
     submitted?.await.unwrap_or(Err(Error::Stop))
 }
 
-/// Adds a waiter. Cancelled ones go before the list grows, since clients retry during a long wait.
+/// Adds a waiter to the list. Cancelled waiters are dropped before the list grows, since clients
+/// retry during a long wait.
 fn add_waiter<T>(waiters: &mut Vec<Promise<T>>) -> Receipt<T> {
     if waiters.len() == waiters.capacity() {
         waiters.retain(Promise::is_awaited);

@@ -47,8 +47,9 @@ impl Replica {
         Ok(())
     }
 
-    /// A member that still catches up after its start raises no alarm, because the cluster's store
-    /// may have shrunk since.
+    /// Reacts to a shortage of memory, normally by raising the NOSPACE alarm. A member that still
+    /// catches up after its start raises no alarm, because the cluster's store may have shrunk
+    /// since.
     #[cold]
     pub(super) fn on_memory_shortage(&self, memory: &MemoryGuard, shortage: Shortage) {
         if shortage == Shortage::Process && self.cluster.intake.is_returning(self.io.now()) {
@@ -64,7 +65,8 @@ impl Replica {
 
     /// Clears the alarm that this process has raised for its memory, once there is a clear margin.
     pub(super) fn tick_no_space_alarm(&self) {
-        // A proposal that waited for a leader could act on old facts.
+        // Do nothing without a leader: the proposal would wait, and could take effect when memory
+        // is short again.
         let Some(memory) = self.memory.as_ref().filter(|_| self.view.get().leader != 0) else {
             return;
         };

@@ -121,13 +121,15 @@ impl Replica {
         wal.reserve_checkpoint_space(replica.state.borrow().checkpoint_bytes());
         replica.checkpointer.checkpoint_at_startup(replica.store(&wal)).await?;
         if !replica.view.get().sole_voter {
-            // After a loss, a ceiling below the revision is unknown, and may have been far above.
+            // After a loss, a stored ceiling below the revision means that the real ceiling is
+            // unknown. It may have been far higher, so reserve far ahead.
             let is_unknown = has_lost && wal.revision_ceiling() < reached;
             let reached = Revision(reached.0 + i64::from(is_unknown) * REVISIONS_UNKNOWN_MAX);
             wal.reserve_revisions(ceiling_for(reached)).await.map_err(failed)?;
             replica.lifecycle.end_recovery();
         }
-        // The backup of a keyspace that was idle before the restart continues from here.
+        // Remember this position, so that the backup of a keyspace that was idle before the restart
+        // can continue from it.
         replica.take_position();
         replica.spawn_tasks();
         replica.connect();
@@ -156,7 +158,7 @@ impl Replica {
         let stored = raft_state(&restored)?;
         let (base, histories) = (stored.base, Histories::new(&restored.state, &stored.entries));
         let last = stored.entries.last().map_or(base, |entry| (entry.index, entry.term));
-        // A token of a mixed cluster has the index before that of its entry.
+        // In a mixed cluster, an auth token carries the index before that of its entry.
         let last_token = last.0.saturating_sub(restored.state.is_mixed().into());
         let inherited = (Term(last.1), RaftIndex(last_token));
         let node = Node::new(node_config, stored).map_err(OpenError::Config)?;
@@ -282,7 +284,8 @@ impl Replica {
         }))
     }
 
-    /// Commits the fence, if one is needed, and the bootstrap commands.
+    /// The startup of a sole voter: commits the revision fence, if one is needed, and the bootstrap
+    /// commands.
     async fn ready_alone(
         &self,
         recovered: &Recovered,
@@ -330,13 +333,14 @@ impl Replica {
         self.wait_for_member_file().await
     }
 
-    /// A founder that other hosts can reach may be a member of theirs whose directory is missing or
-    /// restored. They get the time to say so before it takes a write.
+    /// Pauses before a new or restored sole voter accepts its first write, if other hosts can reach
+    /// it. It may really be a member of their cluster whose directory is missing or restored, and
+    /// they get time to say so.
     async fn wait_for_other_history(&self) -> Result<(), OpenError> {
         let (cluster, own) = (&self.config.cluster, self.cluster.record.get().claim());
         let is_new =
             matches!(own.origin, Origin::Founding | Origin::Restore(_)) && own.history.is_none();
-        // The other keyspaces start after the default one.
+        // Only the default keyspace waits, because the others start after it.
         if is_new && cluster.is_reachable && cluster.bootstrap != Bootstrap::Follow {
             tracing::info!(wait = ?FOUNDING_WAIT, "founding a store, unless a cluster objects");
             self.io.timeout(FOUNDING_WAIT, self.lifecycle.failed()).await;
@@ -344,7 +348,8 @@ impl Replica {
         self.wait_for_member_file().await
     }
 
-    /// Waits until the file `members` is written, or cannot be. Memory mode has its id only there.
+    /// Waits until the file `members` is written, or cannot be. In memory mode, only that file
+    /// keeps the history's id.
     async fn wait_for_member_file(&self) -> Result<(), OpenError> {
         let record = &self.cluster.record;
         let is_busy = || self.lifecycle.is_open() && (!record.is_settled() || record.is_ending());
@@ -361,7 +366,8 @@ impl Replica {
                 && self.read_index().await.is_ok()
             {
                 self.refuse_downgrade()?;
-                // A new cluster has neither until its leader has proposed them.
+                // Wait until the state lists this member and is set up for clients. A new cluster
+                // has neither until its leader has proposed them.
                 let is_set_up = {
                     let state = self.state.borrow();
                     let is_settled = match self.has_met_etcd() {

@@ -94,7 +94,8 @@ impl Operations {
     }
 }
 
-/// In a transaction, etcd reads that version twice: for its checks, and for the put.
+/// Whether a put reads the key's previous version. In a transaction, etcd reads that version twice:
+/// for its checks, and for the put.
 fn reads_previous(put: &PutRequest) -> bool {
     put.prev_kv || put.ignore_value || put.ignore_lease
 }

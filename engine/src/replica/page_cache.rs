@@ -38,8 +38,8 @@ impl PageCache<'_> {
                 self.evict_checkpoints(newest.as_deref()).await;
                 (checkpoint, has_room) = (newest, true);
             }
-            // The room is not looked for again before the next checkpoint, because a store's size
-            // swings with its compactions.
+            // Once the cache has no room, do not check again before the next checkpoint, because a
+            // store's size swings with its compactions.
             if has_room && !self.config.has_cache_room(self.files_bytes_max()) {
                 self.evict_checkpoints(None).await;
                 if self.wal.is_direct() {
@@ -50,7 +50,8 @@ impl PageCache<'_> {
         }
     }
 
-    /// The size that the checkpoint and the segments reach before the next checkpoint.
+    /// An estimate of the total size that the checkpoint and the segments reach before the next
+    /// checkpoint.
     fn files_bytes_max(&self) -> u64 {
         (self.stored_bytes)() * PAGE_CACHE_STORED_PERCENT / 100
     }

@@ -96,14 +96,15 @@ pub(super) struct Proposal {
     pub(super) command: Command,
     pub(super) principal: Principal,
     pub(super) encoded: Bytes,
-    /// The size of `encoded`, or for an own command with a patch the size that it has without.
-    /// It stays valid after `take_batch` has moved the bytes out.
+    /// The size of `encoded`. For this member's own command with a patch, it is the size without
+    /// the patch. It stays valid after `take_batch` has moved the bytes out.
     pub(super) bytes: usize,
     /// The patch to store for the command's value.
     pub(super) known: Option<Box<KnownPatch>>,
     /// The estimated keys and versions that applying the command scans; 0 if negligible.
     pub(super) scan_keys: u64,
-    /// `None` for a peer's, and once the proposer has received a timeout.
+    /// Where the result goes. `None` for a peer's proposal, and once the proposer has received a
+    /// timeout.
     pub(super) promise: Option<Proposer>,
     pub(super) source: Source,
     pub(super) _peer_load: Option<Box<PeerLoad>>,
@@ -154,8 +155,9 @@ impl Proposal {
         self.end_early(Err(reason.into()));
     }
 
-    /// Whether `command` can be applied in place of its `entry`. A follower's patch has left only
-    /// an outline, and etcd's members may refuse an entry whose command would succeed (X2).
+    /// Whether `command` can be applied in place of decoding its `entry`. It cannot if a follower
+    /// has sent a patch, because `command` then has only an outline. Nor can it if the entry is in
+    /// etcd's format, because etcd's members may refuse an entry whose command would succeed (X2).
     #[inline]
     pub(super) fn has_effect_of(&self, entry: &[u8]) -> bool {
         match PatchedTxn::is_in(entry) {
@@ -182,7 +184,7 @@ impl InFlight {
     }
 }
 
-/// A proposal that was sent to the leader, which has not told its index.
+/// A proposal that was sent to the leader. This member does not know which log index it gets.
 struct Forwarded {
     sent: InFlight,
     sequence: u64,
@@ -347,7 +349,7 @@ impl Proposals {
         self.forwarded.remove(&request).map(|it| it.sent).inspect(|it| self.uncount(it))
     }
 
-    /// PQ2: `sent` is no longer in flight or forwarded.
+    /// Subtracts `sent`, which is no longer in flight or forwarded, from the totals (PQ2).
     fn uncount(&mut self, sent: &InFlight) {
         self.in_flight_bytes -= sent.proposal.bytes;
         self.scan_keys -= sent.proposal.scan_keys;
@@ -366,7 +368,8 @@ impl Proposals {
         }
     }
 
-    /// An entry of `term` is being applied, so what was forwarded in an earlier one is lost.
+    /// Called when an entry of `term` is applied. What was forwarded in an earlier term is then
+    /// lost, and is queued again. If it went to etcd, its fate is unknown, and it fails.
     fn lose_forwarded_before(&mut self, term: u64) {
         for unknown in self.take_forwarded_if(|it| it.sent.term < term && !it.is_repeatable) {
             unknown.fail(Reason::TimeoutLeaderFailed);
@@ -405,7 +408,8 @@ impl Proposals {
         }
     }
 
-    /// A snapshot covers the log up to `index`. Whether it includes a proposal is unknown.
+    /// Called when a snapshot covers the log up to `index`. Fails the proposals that it may
+    /// include, because their outcome is unknown.
     pub(super) fn skip_to(&mut self, index: u64) {
         let mut unknown = self.take_forwarded_if(|_| true);
         let covered;
@@ -520,8 +524,8 @@ impl Proposals {
         self.in_flight.push_back(InFlight::new(next, index, term, now));
     }
 
-    /// Takes the proposal of `entry`, if this member has made it as the leader or through the
-    /// leader. `own` is the origin and the run in its envelopes.
+    /// Takes the proposal of `entry`, if this member has appended it as the leader or has forwarded
+    /// it. `own` is this member's id and process id, as its envelopes have them.
     #[inline]
     pub(super) fn take_for(
         &mut self,
@@ -561,7 +565,7 @@ impl Proposals {
         None
     }
 
-    /// Takes back the proposal of the entry at `index` until that entry's next slice.
+    /// Puts the proposal of a partly applied entry back in flight, until that entry's next slice.
     pub(super) fn keep_in_flight(&mut self, sent: Option<InFlight>, index: u64, term: u64) {
         let Some(sent) = sent else { return };
         self.in_flight_bytes += sent.proposal.bytes;

@@ -21,7 +21,8 @@ use crate::state::Pin;
 use crate::types::Revision;
 use crate::watch::Hub;
 
-/// The hub relies on its pin, so it ends only where `on_turn` follows at once.
+/// The hub's pin never expires. The hub relies on it, so it may be ended only where `on_turn` is
+/// called right afterwards.
 const NO_EXPIRY: MonoTime = MonoTime(u64::MAX);
 
 struct Publisher {
@@ -29,9 +30,10 @@ struct Publisher {
     replica: Weak<Replica>,
     hub: Rc<RefCell<Hub>>,
     step_work: usize,
-    /// Present while the task runs.
+    /// Keeps the unpublished revisions readable. Present while the background task runs.
     pin: RefCell<Option<Pin>>,
-    /// The store's revision after the last step that left work, and the signal of such a step.
+    /// The store's revision after the last step that left work undone. `has_work` signals such a
+    /// step.
     late: Cell<Revision>,
     has_work: Notify,
 }
@@ -62,7 +64,8 @@ impl Publisher {
     fn on_turn(self: &Rc<Self>) {
         let published = self.hub.borrow().published();
         if self.pin.borrow().as_ref().is_some_and(|pin| !pin.is_live()) {
-            // A snapshot or a shortage has ended the pin. The hub matches only later revisions.
+            // A snapshot or a shortage has ended the pin, so the unpublished events may be gone.
+            // The hub skips them, and each watcher reads them from history or finds the gap.
             if published < self.hub.borrow().applied() {
                 self.hub.borrow_mut().skip_matching();
             }
@@ -73,8 +76,9 @@ impl Publisher {
             self.step();
             return;
         }
-        // A compaction of this turn has removed nothing yet. The first step must encode as the
-        // later ones do, because a large revision is streamed with the size that they have found.
+        // Declare the published revision pinned: a compaction in this turn has removed nothing yet.
+        // The first step must encode events as the later steps do, because a large revision is
+        // streamed with the size that the steps have computed.
         self.hub.borrow_mut().set_pinned(Some(published));
         if self.step() {
             self.set_pin(self.pin_at(published));
@@ -84,7 +88,8 @@ impl Publisher {
         }
     }
 
-    /// Returns true if work is left. A step grows with the backlog, which slows the writers.
+    /// Publishes one step, and returns true if work is left. A step grows with the backlog, which
+    /// slows the writers.
     fn step(&self) -> bool {
         let Some(replica) = self.replica.upgrade() else { return false };
         let mut hub = self.hub.borrow_mut();
@@ -99,7 +104,8 @@ impl Publisher {
         has_more
     }
 
-    /// The pin moves on in each pass, so that a hub that is always late blocks no removal for good.
+    /// The background task that publishes the backlog. It moves the pin forward in each pass, so
+    /// that a hub that is always late blocks no history removal for good.
     async fn catch_up(self: Rc<Self>) {
         loop {
             let target = self.hub.borrow().applied();

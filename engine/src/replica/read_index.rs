@@ -34,7 +34,7 @@ type ReadResult = Result<(), Error>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wait {
     UntilApplied,
-    /// The same, but not behind an entry that takes several slices.
+    /// The same, but the wait also ends while a long entry is being applied in several slices.
     Briefly,
 }
 

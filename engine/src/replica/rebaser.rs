@@ -37,7 +37,7 @@ use crate::wal::Wal;
 /// Why a defragmentation has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefragmentStopped {
-    /// It made the store grow, and the memory or the disk has little room.
+    /// It made the store grow, and the memory or the disk has little room left.
     Growth,
     /// Its checkpoint could not be written. That is tried again.
     Disk,
@@ -68,9 +68,9 @@ pub(super) struct Job<'a> {
 /// The time and the memory that one pass has used.
 struct Pass {
     slice: TimeSlice,
-    /// The rest that is owed for its work.
+    /// How long the pass still has to sleep for the work that it has done.
     rest: Duration,
-    /// By how much it has raised the stored size above its lowest.
+    /// By how much the pass has raised the stored size above its lowest value.
     grown_bytes: u64,
     /// By how much it may still raise the stored size before it has to look for room (RB3).
     allowed_bytes: u64,
@@ -112,7 +112,7 @@ impl Job<'_> {
 
     async fn run_defragmentation(&self) -> Result<(), DefragmentStopped> {
         self.compactor.idle().await;
-        // This may make the room that the pass needs.
+        // Relocate first, which may free the memory that the pass needs.
         self.relocate().await;
         loop {
             let installed = (self.snapshots_installed)();
@@ -120,19 +120,22 @@ impl Job<'_> {
             let mut pass = Pass { allowed_bytes: self.slack_bytes(), ..Pass::new(self.io.now()) };
             pass.slice.boost();
             while self.advance_rebase(&mut pass).await? {}
-            // A snapshot brings the leader's bases, and a reload brings back this member's.
+            // Repeat the pass if the state was replaced meanwhile: a snapshot brings the leader's
+            // bases, and a reload brings back this member's old ones.
             if !self.state.borrow().is_loaded() {
                 self.io.sleep(REBASE_POLL_INTERVAL).await;
             } else if installed == (self.snapshots_installed)() {
                 break;
             }
         }
-        // The checkpoint may have bases even if the state has none.
+        // Always write a new checkpoint, because the old one may have bases even if the state has
+        // none.
         self.checkpointer.renew();
         Ok(())
     }
 
-    /// Gives way to a defragmentation, which covers the same values.
+    /// Runs a slow rebase in the background. It ends early for a defragmentation, which covers the
+    /// same values.
     async fn run_paced_rebase(&self) {
         assert!(!self.rebaser.is_awaited(), "RB2: a defragmentation comes first");
         let is_hurried = self.is_nearly_full(self.state.borrow().stored_bytes());
@@ -142,7 +145,8 @@ impl Job<'_> {
         while !self.rebaser.is_awaited() && self.advance_rebase(&mut pass).await == Ok(true) {
             if let Some(rest) = pass.take_rest() {
                 self.io.timeout(rest, self.rebaser.requested.notified()).await;
-                // The pass may take minutes, in which the memory could fill.
+                // Do not leave this until the end: the pass may take minutes, in which the memory
+                // could fill.
                 self.relocate_if_fragmented().await;
                 pass.slice = Pass::new(self.io.now()).slice;
             }
@@ -157,7 +161,8 @@ impl Job<'_> {
         }
     }
 
-    /// Rests as a rebase does, unless a defragmentation waits or half of the memory is used.
+    /// Copies the values to new allocations, so that sparse pages can be freed. It sleeps between
+    /// slices as a rebase does, unless a defragmentation waits or half of the memory is used.
     async fn relocate(&self) {
         let io = self.io;
         let mut relocation = Relocation::begin(&mut self.state.borrow_mut().mvcc);
@@ -169,7 +174,8 @@ impl Job<'_> {
             pass.rest += io.now().since(start) * REBASE_REST_RATIO;
             let must_sample = pass.must_sample_after(copied_bytes as u64);
             if must_sample && self.memory.is_some_and(MemoryGuard::is_process_critical) {
-                // The emptied pages are resident until they are purged.
+                // Give the allocator time to purge the emptied pages, which are resident until
+                // then.
                 io.sleep(REBASE_REST_MIN).await;
             }
             if self.rebaser.is_awaited() {
@@ -241,7 +247,8 @@ impl Job<'_> {
         pass.rest = pass.rest.saturating_sub(Duration::from_nanos(earned));
         pass.grown_bytes = (pass.grown_bytes + mvcc.stored_bytes()).saturating_sub(stored);
         if pass.must_sample_after(rebase::rewritten_bytes(mvcc) - rewritten) {
-            // Deleted bytes are removed even in a full process, unless the store grows.
+            // A defragmentation goes on dropping deleted bytes even if the process is full, as long
+            // as the store does not grow.
             let is_retiring = rebase::is_retiring(mvcc);
             let may_grow = !is_retiring || pass.grown_bytes >= MEMORY_SAMPLE_BYTES;
             if may_grow && self.lacks_room_to_rebase() {
@@ -265,7 +272,7 @@ impl Job<'_> {
             // A store that refuses writes already has nothing to lose.
             slack.max(state.stored_bytes() / DEFRAGMENT_FULL_SLACK_DIVISOR)
         } else if room < 2 * rebase::mean_base_bytes(&state.mvcc) {
-            // The first step alone could fill it.
+            // Allow no growth, because the first step alone could fill the remaining room.
             0
         } else {
             slack
@@ -305,7 +312,7 @@ impl Pass {
         Pass { slice, rest: Duration::ZERO, grown_bytes: 0, allowed_bytes: 0, unsampled_bytes: 0 }
     }
 
-    /// The rest that is owed, once it is worth a timer.
+    /// Takes the sleep time that has built up, once it is long enough to be worth a timer.
     fn take_rest(&mut self) -> Option<Duration> {
         (self.rest >= REBASE_REST_MIN).then(|| std::mem::take(&mut self.rest))
     }

@@ -40,13 +40,14 @@ impl SpaceAlarm {
         State::no_space_alarm(self.member)
     }
 
-    /// The command that clears it.
+    /// The command that clears the alarm.
     pub(super) fn clear(&self) -> Command {
         let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
         Command::Alarm(AlarmRequest { action, member_id: self.member.0, alarm })
     }
 
-    /// A command has been applied that this process has not made for itself.
+    /// Called for an applied alarm command that this process has not proposed by itself. If someone
+    /// else has raised this member's alarm, it is no longer ours to clear.
     pub(super) fn on_foreign(&self, command: &Command) {
         if *command == State::no_space_alarm(self.member) {
             self.is_for_memory.set(false);
@@ -74,7 +75,7 @@ impl SpaceAlarm {
     }
 }
 
-/// This reads a file.
+/// Whether memory has a clear margin again and the quota is not exceeded. This reads a file.
 fn has_room(memory: &MemoryGuard, state: &mut State) -> bool {
     // This only reports the size, which a removal changes without an applied write.
     let _ = memory.after_apply(state);

@@ -86,7 +86,7 @@ pub(super) struct AppendTimes {
 impl AppendTimes {
     /// Records an append that ends with the entry at `last`.
     pub(super) fn push(&mut self, last: u64, took: Duration) {
-        // A new leader has overwritten these entries.
+        // Forget the appends whose entries a new leader has overwritten.
         while self.appends.pop_back_if(|(other, _)| *other >= last).is_some() {}
         self.appends.push_back((last, took));
     }

@@ -42,7 +42,7 @@ impl Replica {
             io.spawn("replica-directory", self.clone().watch_directory()),
         ];
         self.tasks.borrow_mut().extend(tasks);
-        // These also end when the directory is gone.
+        // These tasks belong to the network, so that they also end when the directory is gone.
         let network = &self.cluster.network;
         network.spawn("replica-leases", self.clone().revoke_expired_leases());
         network.spawn("replica-checkpoints", self.clone().write_checkpoints());
@@ -91,7 +91,7 @@ impl Replica {
         // To its peers, the member is dead from here on. That needs no support from etcd or from an
         // earlier release, and no leader can send a snapshot that would replace the state.
         self.cluster.network.close();
-        // A message that is left would make this member follow a leader again.
+        // Drop the remaining messages, or they would make this member follow a leader again.
         while self.cluster.network.pop_if(|_| true).is_some() {}
         {
             let Core { node, snapshot_offer, .. } = &mut *self.core.borrow_mut();
@@ -271,7 +271,8 @@ impl Replica {
                 let step = relief.step(&mut self.state.borrow_mut(), is_paused, self.io.now());
                 if step == Some(Step::EndedPins) {
                     assert!(self.state().mvcc.is_removal_hurried(), "FU1: that comes first");
-                    // The hub must learn of the end of its pin before anything is removed.
+                    // The watch hub must learn that its pin has ended before any history is
+                    // removed.
                     let revision = self.state().mvcc.revision();
                     self.call_publish_hooks(revision, revision);
                 }
@@ -323,7 +324,8 @@ async fn sample_clock(io: &Io, lessor: &RefCell<Lessor>) {
     }
 }
 
-/// Keeps a restart of several keyspaces within the memory limit.
+/// The task that requests a checkpoint after the store has shrunk. A restart of several keyspaces
+/// could otherwise replay their old peak sizes together, and exceed the memory limit.
 async fn checkpoint_after_shrinking(replica: Rc<Replica>) {
     let Replica { io, config, compactor, checkpointer, .. } = &*replica;
     let has_others = config.memory_limit.as_ref().is_some_and(|it| it.keyspaces_count() > 1);
@@ -332,7 +334,7 @@ async fn checkpoint_after_shrinking(replica: Rc<Replica>) {
     loop {
         io.sleep(MEMORY_PEAK_INTERVAL).await;
         let state = replica.state.borrow();
-        // A checkpoint would pause the removal.
+        // Wait until no history is being removed, because a checkpoint would pause that.
         let is_settled = state.is_loaded() && compactor.bytes_before().is_none();
         if is_settled && memory.needs_checkpoint(&state) {
             checkpointer.renew();

@@ -25,7 +25,7 @@ use crate::limits::{
 use crate::types::RaftIndex;
 
 const WHOLE: u32 = 1 << 12;
-/// A paced job is urgent when it lags by this part of its remaining time.
+/// A paced job becomes urgent when its lag reaches its remaining time divided by this.
 const LAG_DIVISOR: u32 = 3;
 
 /// A number from 0 to 1, in units of 1/`WHOLE`.
@@ -49,14 +49,15 @@ impl Fraction {
     }
 }
 
-/// What decides the share of a job's next slice.
+/// What decides how much of the shard's time a job gets in its next slice.
 #[derive(Clone, Copy)]
 pub(super) enum Pace {
-    /// The job has `done` a part of its work, and `used` a part of the time to its deadline.
+    /// The job is paced by how far it lags: it has `done` a fraction of its work, and `used` a
+    /// fraction of the time to its deadline.
     Deadline { done: Fraction, used: Fraction },
-    /// Its age. It also takes all idle time.
+    /// The job's share grows with its age. It also takes all idle time.
     Eager,
-    /// Nothing: it gets the same share as the foreground, and all idle time.
+    /// The job gets the same share as the foreground, and all idle time.
     Urgent,
 }
 
@@ -106,7 +107,8 @@ impl TimeSlice {
         self.begin_with(io.now(), pace);
     }
 
-    /// The shard's idle time is not free while clients write: they need the core for other threads.
+    /// How long a paced job sleeps before its next slice, if at all. The shard's idle time is not
+    /// free while clients write: they need the core for other threads.
     fn rest(&mut self, pace: Pace, applied: RaftIndex) -> Option<Duration> {
         let has_writes = self.applied.replace(applied).is_some_and(|last| last != applied);
         let share = self.share(self.ended, pace);

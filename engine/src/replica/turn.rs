@@ -30,7 +30,8 @@ pub(super) struct Core {
     pub(super) wal: Option<Wal>,
     /// WAL appends that are not durable yet, oldest first.
     pub(super) writes: VecDeque<WalWrite>,
-    /// Only with peers. Without them an entry is committed as soon as it is durable.
+    /// The WAL's latency for each unapplied entry. Kept only with peers: without them an entry is
+    /// committed as soon as it is durable.
     pub(super) append_times: AppendTimes,
     pub(super) write_times: Recent,
     pub(super) apply: ApplyState,
@@ -40,12 +41,12 @@ pub(super) struct Core {
     pub(super) campaign: bool,
     /// Messages that wait for a WAL write, oldest first.
     pub(super) deferred: VecDeque<DeferredMessages>,
-    /// Runs of old entries that were read from the WAL for followers.
+    /// Sequences of old entries that were read from the WAL for followers.
     pub(super) fetched: Vec<Vec<Entry>>,
     pub(super) snapshot_offer: Option<Offer>,
     /// Set if this turn has applied a change to the member list.
     pub(super) members_changed: bool,
-    /// Set if this turn may have changed the history of the state.
+    /// Set if this turn may have changed the state's history id.
     pub(super) history_changed: bool,
 }
 
@@ -88,7 +89,7 @@ pub(super) struct View {
     pub(super) last: u64,
     pub(super) applied: u64,
     pub(super) applied_term: u64,
-    /// The last entry that another member, or an earlier run, may have applied.
+    /// The last entry that another member, or an earlier process of this one, may have applied.
     pub(super) last_shared: u64,
     pub(super) is_leader: bool,
     pub(super) is_alone: bool,
@@ -98,8 +99,9 @@ pub(super) struct View {
     pub(super) commit_in_term: bool,
 }
 
-/// Whether a follower may apply `command` before the leader. The others change what a member admits
-/// without a read index, such as alarms and permissions, and clients expect the leader to know.
+/// Whether a follower may apply `command` before the leader. The other commands change what a
+/// member admits without a read index, such as alarms and permissions, and clients expect the
+/// leader to know of them.
 fn may_commit_at_follower(command: &Command) -> bool {
     use Command::{DeleteRange, LeaseGrant, LeaseRevoke, Put, Txn};
     matches!(command, Put(_) | DeleteRange(_) | Txn(_) | LeaseGrant(_) | LeaseRevoke(_))
@@ -177,7 +179,8 @@ impl Replica {
             inputs.fetched = core.fetched.pop().unwrap_or_default();
             inputs.messages.extend(core.snapshot_offer.as_ref().map(|offer| offer.message.clone()));
         }
-        // RP5: each entry may consume one revision.
+        // Each entry may consume one revision, so take no more proposals than fit below the
+        // revision ceiling (RP5).
         let unapplied = self.view.get().last.saturating_sub(core.apply.index);
         let unapplied = usize::try_from(unapplied).unwrap_or(usize::MAX);
         let count_max = self.revisions_left(core).saturating_sub(unapplied);
@@ -186,7 +189,8 @@ impl Replica {
         }
         let space = core.wal.as_ref().map(|wal| self.space(wal));
         if let Some(space) = space.filter(|it| it.disk.borrow().is_blocked()) {
-            // The waiting writes may use up new space before a tick sees that the shortage ended.
+            // Sample the space now. The waiting writes may use up new space before a tick sees that
+            // the shortage has ended.
             space.update(now, self.proposals.borrow().first());
         }
         let sent_bytes = self.proposals.borrow().in_flight_bytes();
@@ -328,7 +332,8 @@ impl Replica {
     /// The number of the last Raft step that has become durable since the previous call, if any.
     /// `clock` is read only if there is one.
     fn newly_durable(&self, core: &mut Core, mut clock: impl FnMut() -> MonoTime) -> Option<u64> {
-        // GO1: not even a write that was in flight.
+        // Once the directory is gone, no write counts as durable, not even one that was in flight
+        // (GO1).
         let wal = core.wal.as_ref().filter(|_| !self.lifecycle.is_gone())?;
         for took in wal.take_write_times() {
             self.observe(&Observation::Durable(took));

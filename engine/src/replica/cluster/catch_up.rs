@@ -63,7 +63,8 @@ impl Replica {
             }
             Need::Snapshot => {
                 let is_sent = self.transfer_snapshot(peer).await;
-                // Its acknowledgement is still on the way, or the follower needs time.
+                // Pause before another attempt: the follower's acknowledgement may still be on the
+                // way, or after a failure it needs time.
                 self.io.sleep(SNAPSHOT_PAUSE).await;
                 let until = self.io.now() + SNAPSHOT_FULL_DISK_PAUSE;
                 let room = || self.cluster.peer_status(peer, |status| status.disk.room);
@@ -183,12 +184,14 @@ impl Replica {
     }
 }
 
-/// Pins the state for a snapshot. `transfer_snapshot` limits the time.
+/// Keeps the state readable for a snapshot to `peer`. The pin has no time limit, because
+/// `transfer_snapshot` has one.
 pub(super) fn pin_for(peer: MemberId, state: &State, now: MonoTime) -> Pin {
     state.pins.pin_export(&state.mvcc, &format!("member {peer}"), now)
 }
 
-/// Notes a transfer's progress. It must pass after each await, before the state is read.
+/// Notes a transfer's progress, and fails if its pin was ended. Call it after each await, before
+/// the state is read.
 pub(super) fn check_pin(pin: &Pin, now: MonoTime) -> Result<(), String> {
     pin.renew(now, MonoTime(u64::MAX));
     pin.is_live().then_some(()).ok_or_else(|| "writes need the room that the snapshot holds".into())

@@ -25,7 +25,8 @@ impl Replica {
         let (record, state, raft) = (&self.cluster.record, self.state.borrow(), core.node.status());
         let (file, report) = (record.get(), core.node.own_report());
         let (own, is_established) = (file.claim(), state.is_established());
-        // A peer forgets what a recovering member had acknowledged, so that must be on disk first.
+        // Report a recovery only once it is recorded on disk, because a peer then forgets what this
+        // member had acknowledged.
         let is_recorded = record.is_saved(|saved| saved.phase == Phase::TermLost);
         let reference = self.cluster.network.siblings.reference.borrow();
         let proposed = self.cluster.histories.borrow().proposed().filter(|_| own.history.is_none());
@@ -50,7 +51,8 @@ impl Replica {
         }
     }
 
-    /// Answers a peer's hello, as far as histories go.
+    /// Decides whether a peer's hello is acceptable as far as its history and its log go, and acts
+    /// on a conflict.
     pub(in crate::replica) fn judge(&self, hello: &Hello) -> Verdict {
         let (core, peer) = (self.core.borrow(), hello.sender.member_id);
         let (own, claim) = (self.claim(&core), hello.claim.unwrap_or_default());
@@ -76,7 +78,7 @@ impl Replica {
             Err((Refusal::Foreign, self.on_conflict(peer, &own, Some(&claim))))
         };
         match judgement {
-            // The handshake tells a removed peer so.
+            // A removed peer passes here, because the handshake itself tells it of its removal.
             Judgement::Agrees | Judgement::Removed { is_foreign: false } => Ok(()),
             Judgement::Removed { is_foreign: true } => {
                 self.report_conflict(peer, &own, Some(&claim));
@@ -107,8 +109,8 @@ impl Replica {
         record.bar(cause);
     }
 
-    /// Acts on a peer of another history (HI3), whose `claim` is known if it has this cluster id.
-    /// Returns the text for both logs.
+    /// Acts on a peer of another history: gives way to it, or logs the conflict (HI3). Its `claim`
+    /// is known if it has this cluster id. Returns the text that both members log.
     fn on_conflict(&self, peer: MemberId, own: &Claim, claim: Option<&Claim>) -> String {
         if !claim.is_some_and(|claim| self.give_way_to(own, claim)) {
             self.report_conflict(peer, own, claim);
@@ -124,7 +126,8 @@ impl Replica {
         )
     }
 
-    /// Ends this process if `other`, which differs from this member, is proven to succeed it.
+    /// If `other`, which differs from this member, is proven to supersede its data, ends this
+    /// process so that the next start fetches the peers' state. Returns whether it did.
     fn give_way_to(&self, own: &Claim, other: &Claim) -> bool {
         let Some(cause) = cause_to_give_way(own, other) else { return false };
         let (bytes, history) = (other.store_bytes, other.history);
@@ -153,8 +156,8 @@ impl Replica {
         }
     }
 
-    /// Takes the claim of a linked peer, and closes the link if HI1 no longer holds. Returns
-    /// whether the link stays.
+    /// Records the claim of a linked peer, and closes the link if the two members no longer agree
+    /// (HI1). Returns whether the link stays.
     pub(super) fn receive_claim(
         &self,
         core: &Core,
@@ -180,7 +183,7 @@ impl Replica {
         true
     }
 
-    /// Acts on what `peer` has refused this member for.
+    /// Acts on the reason for which `peer` has refused this member.
     pub(super) fn on_refusal(
         &self,
         core: &mut Core,
@@ -218,7 +221,8 @@ impl Replica {
         }
     }
 
-    /// HI2: whether the sender of `message` may ask this of a member of this history.
+    /// Whether `message` may be stepped. A leader's message or a vote request counts only from a
+    /// member of this history (HI2).
     #[inline]
     pub(super) fn is_from_own_history(&self, message: &Message) -> bool {
         let asks = message.kind.is_from_leader()
@@ -239,8 +243,9 @@ impl Replica {
         Some(History::new(self.io.random_u64(), origin, Term(self.term())))
     }
 
-    /// Follows an applied `History` entry or snapshot. A member that joins a forced history also
-    /// applies the ids of those before it.
+    /// Called after a `History` entry or a snapshot was applied. Records the history's id, and
+    /// fails if it contradicts the known one. A member that joins a forced history also applies the
+    /// ids of the earlier histories, which is no contradiction.
     pub(in crate::replica) fn on_history(&self, core: &mut Core) {
         let Some(applied) = self.state.borrow().history else { return };
         core.node.set_first_entry(Command::Leader(self.run).encode());
@@ -256,12 +261,12 @@ impl Replica {
         self.send_status(core);
     }
 
-    /// The periodic part: records how far this member has come, and stops it if it has diverged and
-    /// no fence has explained that in time (HI3).
+    /// Called at each tick. Records how far this member has come, and stops it if its log has
+    /// diverged from the leader's and no revision fence has explained that in time (HI3).
     pub(super) fn tick_history(&self, core: &Core) {
         let (histories, now) = (&self.cluster.histories, self.io.now());
         let is_due = histories.borrow_mut().take_progress_due(now);
-        // Memory mode has no files to replace.
+        // The record shows what a replacement for damaged files must hold. Memory mode has none.
         if self.config.mode != Mode::Memory {
             self.cluster.record.note_reached(reached(&self.state()), is_due);
         }

@@ -50,7 +50,8 @@ impl PeerClock {
         let Reading { asked, now, .. } = reading;
         let drift_s = reading.drift_s();
         self.drifted_since = drift_s.and(self.drifted_since.or(Some(now)));
-        // A suspended machine or a step of the clock falsifies the readings that are under way.
+        // Report only a drift that lasts. A suspended machine or a step of the clock falsifies the
+        // readings that are under way.
         let has_lasted =
             self.drifted_since.is_some_and(|it| asked.since(it) >= CLOCK_DRIFT_PATIENCE);
         let drift_s = drift_s.filter(|_| has_lasted);

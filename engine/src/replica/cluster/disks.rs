@@ -20,7 +20,8 @@ impl Replica {
     pub(in crate::replica) fn tick_health(&self, interval: Duration) {
         let core = &mut *self.core.borrow_mut();
         let Some(wal) = &core.wal else { return };
-        // With room, a proposal waits only for a segment or a manifest that is being written.
+        // Whether proposals wait for the disk. If there is space, a proposal waits only for a
+        // segment or a manifest that is being written.
         let is_held_up = core.node.accepts_proposals()
             && self.proposals.borrow().waiting_bytes() > 0
             && !self.proposals.borrow().has_change()
@@ -28,7 +29,8 @@ impl Replica {
             && self.cluster.health.quorum_room() < Room::Awaited
             && !(self.cluster.health.is_quorum_short()
                 && self.proposals.borrow().in_flight_bytes() > 0);
-        // An entry waits for the disk only before its first slice, for the revision ceiling.
+        // A committed entry can wait for the disk only before its first slice, while the revision
+        // ceiling is being raised.
         let can_apply = core.apply.queue.front().is_some_and(|next| next.begun.is_none())
             && self.state.borrow().is_loaded();
         let is_waiting = !core.writes.is_empty() || can_apply || is_held_up;
@@ -46,7 +48,8 @@ impl Replica {
             tracing::warn!(keyspace, ?stall, "the disk completes no write; check the device");
         }
         let view = self.view.get();
-        // A renewal is confirmed by a quorum, once everything that is committed is applied here.
+        // Pause the lease clock unless renewals can be answered. That takes a quorum's
+        // confirmation, and all committed entries applied here.
         let can_renew = view.sole_voter
             || (core.node.can_confirm(LEASE_QUORUM_TICKS)
                 && (!is_hung || view.applied >= view.commit));
@@ -74,7 +77,8 @@ impl Replica {
             }
         };
         let is_short = health.room >= Room::Short;
-        // The peers would report a lack of room to their clients as a full disk.
+        // If files cannot be created for another reason than space, report a hung disk. The peers
+        // would report a lack of room to their clients as a full disk.
         let health = match is_short && wal.fault().is_some() {
             true => DiskHealth {
                 stall: self.config.election_timeout() * DISK_MEMORY_TIMEOUTS,
@@ -109,10 +113,12 @@ impl Replica {
         wanted.unwrap_or(0)
     }
 
-    /// Derives `Health::quorum_room`, the place for a checkpoint and whether shortcuts are allowed.
+    /// Updates what depends on the voters' disks: `Health::quorum_room`, this member's position in
+    /// the checkpoint queue, and whether followers may commit ahead of the leader.
     pub(super) fn update_quorum_room(&self, core: &mut Core) {
         let (ready, own) = (self.ready_voters(core), self.identity.member_id);
-        // If a follower fails, reads wait until the other has stored what was announced.
+        // Let followers commit early only if all of them can store entries. If one fails, reads
+        // must wait until the other has stored what the leader has announced.
         let can_store = ready.iter().all(|it| !it.disk.is_hung && it.disk.room < Room::Short);
         core.node.allow_shortcuts(can_store && !self.is_mixed());
         let followers = ready.iter().filter_map(|voter| {

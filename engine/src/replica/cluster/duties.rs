@@ -49,8 +49,9 @@ impl Replica {
             return Some(Command::MemberList(members.clone()));
         }
         let level_of = |id| self.cluster.peer_status(id, |status| status.format_level);
-        // A member that has never started does not hold the others back: it has to be this new.
-        // One that has started, in a history that has an id, is known to have only that level.
+        // Guess the level of a peer without a status. A member that has never started does not hold
+        // the others back: it will have to run a release this new. Of one that has started, in a
+        // history that has an id, only the level of history ids is certain.
         let file = self.cluster.record.get();
         let is_new = file.origin != Origin::Upgrade && !state.is_established();
         let assumed = |id| {
@@ -69,7 +70,7 @@ impl Replica {
         if level > state.format_level {
             return Some(Command::FormatLevel(level));
         }
-        // It precedes the cluster version, and so every client write.
+        // The history id is committed before the cluster version, and so before every client write.
         if state.format_level >= HISTORY_FORMAT_LEVEL
             && let Some(history) = self.history_to_propose()
         {

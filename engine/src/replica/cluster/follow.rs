@@ -18,7 +18,8 @@ use crate::state::{KeyspaceStep, Member, MemberChange, Members};
 use crate::types::{MemberId, Revision};
 use crate::wal::Identity;
 
-/// This keyspace, and the last note of `default`. It must not be held across an await.
+/// A view of this keyspace, with the last message from `default`. It must not be held across an
+/// await.
 pub(super) struct Follower<'a> {
     pub(super) reference: Ref<'a, Reference>,
     pub(super) name: &'a str,
@@ -28,21 +29,23 @@ pub(super) struct Follower<'a> {
 }
 
 impl Follower<'_> {
-    /// While the keyspace must wait for its record, the revision that it has to reach.
+    /// `Some` while this keyspace must wait until `default` records it as served. The value is the
+    /// revision that the keyspace has to reach first.
     pub(super) fn awaited_fence(&self) -> Option<Revision> {
         let record = self.reference.record(self.name);
         let is_recorded = record.is_served() && self.wanted().is_none();
         (!is_recorded && self.reference.can_record).then(|| record.fence())
     }
 
-    /// The note for `default`.
+    /// Builds this keyspace's report to `default`.
     pub(super) fn report(
         &self,
         group: Group,
         problem: Option<&'static str>,
         is_sole_voter: bool,
     ) -> Report {
-        // Without the table, a member founds a keyspace before the others have its settings.
+        // If `default` cannot record keyspaces yet, a member founds a keyspace before the others
+        // are configured with it. That must not make the process unready.
         let is_new = !self.reference.record(self.name).is_served()
             && !is_sole_voter
             && !self.reference.can_record
@@ -51,8 +54,9 @@ impl Follower<'_> {
         Report { wanted: self.wanted(), problem, is_new, group: Some(group) }
     }
 
-    /// What the record lacks. `Serve` comes first: a member that runs a keyspace which is not
-    /// recorded as served has thereby said that it holds no data of it.
+    /// The next change that this keyspace's record in `default` needs. `Serve` comes first, because
+    /// a member that is recorded as running a keyspace which is not recorded as served is taken to
+    /// hold no data of it.
     fn wanted(&self) -> Option<KeyspaceStep> {
         let (reference, revision) = (&self.reference, self.revision);
         let record = reference.record(self.name);
@@ -74,7 +78,8 @@ impl Follower<'_> {
         self.reference.counterpart(self.name, self.identity.cluster_id, id)
     }
 
-    /// The differences to `default` (FO2). A new member starts as a learner.
+    /// The membership changes that would make this keyspace match `default`, within the limits of
+    /// FO2. A new member starts as a learner.
     pub(super) fn changes(&self) -> Vec<MemberChange> {
         let (reference, members, mut changes) = (&self.reference, &self.members, Vec::new());
         let counterpart = |id| self.counterpart(id);
@@ -113,6 +118,7 @@ mod tests {
     use crate::state::Keyspaces;
     use crate::types::ClusterId;
 
+    /// A keyspace copies additions, promotions and removals from `default`, but never undoes one.
     /// The lists differ only in member 2.
     #[test]
     fn a_keyspace_copies_only_changes_that_move_forward() {

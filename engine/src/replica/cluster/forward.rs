@@ -30,7 +30,8 @@ impl Replica {
     pub(in crate::replica) fn forward(&self, now: MonoTime) {
         let view = self.view.get();
         let leader = MemberId(view.leader);
-        // An unread event may be a new link, on which older commands must be repeated first.
+        // Wait while events are unread: one may be a new link, on which older commands must be
+        // repeated first.
         let network = &self.cluster.network;
         if network.active_since(leader).is_none() || network.has_events() {
             return;
@@ -105,7 +106,8 @@ impl Replica {
         let logged =
             LogEntry::decode_valid(encoded.clone()).map_err(|_| Reason::ProposalDropped)?;
         let format = self.cluster.record.log_format();
-        // A follower has applied the end of the mixed mode, and this new leader soon will.
+        // This happens if the follower has already applied the end of the mixed mode, and this new
+        // leader has not yet.
         if !format.may_append(&logged) {
             return Err(Reason::ProposalDropped);
         }
@@ -118,7 +120,8 @@ impl Replica {
         if command.level() > state.format_level && format.may_log_settings() {
             return Err(Reason::NotCapable);
         }
-        // The followers keep their own limits, so only proposals that they gave up reach these.
+        // Each follower enforces its own limits, so these are reached only by proposals that the
+        // followers have given up on.
         let ((count, bytes), members) = (proposals.of_peers(), self.members().len());
         if count / members >= PROPOSALS_WAITING_MAX + PROPOSALS_RESERVED
             || bytes / members >= PROPOSALS_BYTES_MAX.saturating_add(self.config.max_request_bytes)

@@ -53,8 +53,8 @@ impl Hashes {
         }
     }
 
-    /// This member, if it differs from a quorum. If no quorum agrees at all, the leader names
-    /// member 0, as etcd does.
+    /// The member to report as corrupt: this one, if it differs from a quorum. If no quorum agrees
+    /// at all, the leader names member 0, as etcd does.
     pub(super) fn culprit(
         &self,
         members: &Members,
@@ -77,7 +77,8 @@ mod tests {
     use super::*;
     use crate::state::Member;
 
-    /// Member 1 of three has the hash 7 at index 5.
+    /// A member is named as corrupt only if a quorum differs from it. Member 1 of three has the
+    /// hash 7 at index 5.
     #[test]
     fn only_the_odd_one_out_is_the_culprit() {
         let members = Members::of((1..=3).map(|id| Member::new(MemberId(id), vec![])));

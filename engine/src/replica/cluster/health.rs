@@ -29,9 +29,9 @@ use crate::wal::Wal;
 pub(in crate::replica) struct Health {
     /// What the peers were last told of this member's disk.
     told: Cell<DiskHealth>,
-    /// The worst room among the best quorum, if a voter has reported that its writes wait.
+    /// On the leader, the state of the fullest disk in the quorum that has the most space.
     quorum_room: Cell<Room>,
-    /// Whether the other voters that have room for writes are no quorum.
+    /// Whether the other voters that have disk space for writes are too few for a quorum.
     is_needed: Cell<bool>,
     /// Whether hung or exhausted disks leave no quorum that can store an entry.
     is_stuck: Cell<bool>,
@@ -62,7 +62,7 @@ pub(super) struct Facts<'a> {
     pub(super) clock: &'a dyn Fn() -> MonoTime,
 }
 
-/// How a leader gives up.
+/// How a leader with a bad disk gives up its role.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Yield {
     /// It hands over to this voter, for this cause.
@@ -71,7 +71,8 @@ pub(super) enum Yield {
 }
 
 impl Health {
-    /// Whether the peers have not heard of this state of the own `disk`. The caller tells them.
+    /// Whether the peers have not yet been told this state of this member's `disk`. If so, the
+    /// caller must tell them.
     pub(super) fn must_tell(&self, disk: DiskHealth) -> bool {
         self.told.replace(disk) != disk
     }
@@ -80,7 +81,7 @@ impl Health {
         self.told.get()
     }
 
-    /// Ends a tick.
+    /// Records the commit index at the end of a tick.
     pub(super) fn note_commit(&self, commit: u64) {
         self.commit.set(commit);
     }
@@ -91,8 +92,8 @@ impl Health {
         self.is_needed.set(is_voter && with_room <= voters_count / 2);
     }
 
-    /// Whether the other voters that have room for writes are no quorum. The deletes that end the
-    /// shortage may then depend on this member's disk.
+    /// Whether the other voters that have disk space for writes are too few for a quorum. The
+    /// deletes that end the shortage may then depend on this member's disk.
     pub(super) fn is_needed(&self) -> bool {
         self.is_needed.get()
     }
@@ -111,7 +112,7 @@ impl Health {
         self.is_stuck.get()
     }
 
-    /// Derives the room of the best quorum. Returns whether it has grown.
+    /// Updates `quorum_room` from the voters' disks. Returns whether it has improved.
     pub(super) fn note_voters(&self, ready: &[Voter], voters_count: usize) -> bool {
         let mut rooms: Vec<_> = ready.iter().map(|voter| voter.disk.room).collect();
         rooms.sort_unstable();
@@ -120,22 +121,24 @@ impl Health {
         room < self.quorum_room.replace(room)
     }
 
-    /// From `Awaited` on, no quorum can store a write that adds data. If the leader sent it anyway,
-    /// it would use up the space that the followers keep for deletes and compactions.
+    /// The state of the fullest disk in the quorum that has the most space. From `Awaited` on, no
+    /// quorum can store a write that adds data. If the leader sent it anyway, it would use up the
+    /// space that the followers keep for deletes and compactions.
     #[inline]
     pub(in crate::replica) fn quorum_room(&self) -> Room {
         self.quorum_room.get()
     }
 
-    /// Whether the best quorum is short of space, or was lately.
+    /// Whether even the quorum with the most disk space is short of it, or was recently.
     #[inline]
     pub(in crate::replica) fn is_quorum_short(&self) -> bool {
         self.quorum_room.get() != Room::Ample
     }
 
-    /// Whether it takes a write of `bytes` that adds data, while `ahead` bytes are on their way. A
-    /// follower that is short may have one spare segment left, and tells only afterwards that it is
-    /// full. It could neither store nor skip a larger burst, and so no delete would commit.
+    /// Whether a quorum can store a write of `bytes` that adds data, while `ahead` bytes are on
+    /// their way. A follower that is short may have one spare segment left, and reports that it is
+    /// full only afterwards. It could neither store nor skip a larger burst, and so no delete would
+    /// commit.
     #[inline]
     pub(in crate::replica) fn quorum_takes(&self, wal: &Wal, ahead: usize, bytes: usize) -> bool {
         !self.is_quorum_short()
@@ -151,17 +154,19 @@ impl Health {
         need: Option<Need>,
         snapshot_bytes: impl Fn() -> u64,
     ) -> Option<Need> {
-        // Its state has outgrown its disk or memory, while the current state would fit. It has no
-        // room for the entries that lead to the deletes.
+        // Send a snapshot instead of entries if the follower's state has outgrown its disk or
+        // memory, but the current state would fit. It has no room for the entries that lead up to
+        // the deletes.
         let must_skip = disk.snapshot_bytes_max > 0
             && matched < Some(self.commit.get())
             && snapshot_bytes() <= disk.snapshot_bytes_max;
         let need = if must_skip { Need::Snapshot } else { need? };
-        // A transfer that hangs would keep this member from removing compacted history.
+        // Send no snapshot to a hung disk: a transfer that hangs would keep this member from
+        // removing compacted history.
         (!disk.is_hung || need != Need::Snapshot).then_some(need)
     }
 
-    /// Whether the leader yields now.
+    /// Decides whether the leader gives up its role now, because its disk hangs or is full.
     pub(super) fn judge(&self, own: &Facts<'_>) -> Option<Yield> {
         let is_hung = own.disk.health().is_hung;
         let decision = if is_hung { self.judge_stall(own) } else { self.judge_space(own) }?;
@@ -178,7 +183,8 @@ impl Health {
             return None;
         }
         let (stall, timeout) = (own.disk.stall(), own.election_timeout);
-        // An entry that is durable there and not here is proof, even if the peer tells nothing.
+        // Require a successor that has stored an entry which this leader has not. That proves a
+        // better disk, even if the peer reports nothing about it.
         let index = self.commit.get().max(own.raft.last.min(own.raft.persisted + 1));
         let is_overdue = stall >= timeout * DISK_RECOVERY_TIMEOUTS;
         let to = own.successor(index, |it| {
@@ -196,7 +202,8 @@ impl Health {
         let good_enough = match own.disk.room((own.clock)()) {
             (Room::Exhausted, _) => Room::Short,
             (Room::Awaited, _) => Room::Ample,
-            // A checkpoint often ends a shortage before any write has to wait.
+            // Wait a moment first, because a checkpoint often ends a shortage before any write has
+            // to wait.
             (Room::Short, lasted) if lasted >= timeout / 2 => Room::Ample,
             _ => return None,
         };

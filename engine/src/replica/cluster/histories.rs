@@ -32,9 +32,10 @@ use crate::types::MemberId;
 /// What a member has learned of its peers' histories since its start.
 #[derive(Default)]
 pub(in crate::replica) struct Histories {
-    /// The run and the latest claim of each peer that has been linked.
+    /// The process id and the latest claim of each peer that has been linked.
     claims: BTreeMap<MemberId, (u64, Option<Claim>)>,
-    /// The index that a refused run of a peer holds, until the peer recovers.
+    /// For each peer, the index held by another of its processes that was refused as a copy. The
+    /// peer must not have less, until it starts a recovery.
     outrun: BTreeMap<MemberId, u64>,
     /// When each peer of another history was last heard.
     conflicts: BTreeMap<MemberId, MonoTime>,
@@ -42,9 +43,10 @@ pub(in crate::replica) struct Histories {
     proposed: Option<(u64, History)>,
     /// An index that was committed before this process started.
     committed_at_start: u64,
-    /// The voters at that index. A quorum of them has had its entry; a later member has not.
+    /// The voters at that index. A quorum of them has stored that entry; a member that was added
+    /// later need not have.
     voters_at_start: BTreeSet<MemberId>,
-    /// Those whose log was last seen to end before that index.
+    /// Those of these voters whose log was last seen to end before that index.
     short_voters: BTreeSet<MemberId>,
     /// When Raft found the leader's log to contradict this member's.
     diverged_at: Option<MonoTime>,
@@ -74,7 +76,7 @@ pub(super) enum Judgement {
     Removed {
         is_foreign: bool,
     },
-    /// This sole voter runs in the place of a member of the peer's cluster.
+    /// This member is a sole voter, but the peer's cluster counts it as one of its members.
     CountedElsewhere {
         is_foreign: bool,
     },
@@ -97,7 +99,8 @@ impl Histories {
         histories
     }
 
-    /// Follows the log of a member without an id. Returns whether its claim has changed.
+    /// Tracks the appended entries of a member that has no history id yet, looking for the entry
+    /// that proposes one. Returns whether this member's claim has changed.
     pub(in crate::replica) fn note_appended(&mut self, entries: &[Entry]) -> bool {
         let Some(first) = entries.first() else { return false };
         let kept = self.proposed.filter(|(index, _)| *index < first.index);
@@ -133,7 +136,8 @@ impl Histories {
         }
     }
 
-    /// Whether the peer's log is shorter than it was, or than that of some quorum must be.
+    /// Whether the peer has lost entries: its log is shorter than it was, or so many voters lack a
+    /// committed entry that no quorum can have it.
     fn has_gone_back(&mut self, own: &Facts<'_>, hello: &Hello, claim: &Claim) -> bool {
         let (peer, (term, last)) = (hello.sender.member_id, claim.log_end);
         let is_voter = own.file.members.voters().any(|it| it.id == own.file.identity.member_id);
@@ -143,15 +147,19 @@ impl Histories {
         if self.outrun.get(&peer).is_some_and(|held| last < *held) {
             return true;
         }
-        // A hello of the known run may have been overtaken by that run's own progress.
+        // Compare only the hello of a new process. A hello of the known process may be older than
+        // the progress that it has reported since.
         let earlier = self.claims.get(&peer).copied();
-        // A peer that has run etcd until now has made no claim.
+        // Without an earlier claim, compare only in a mixed cluster, where the peer may have run
+        // etcd until now.
         if earlier.map_or(own.file.is_mixed(), |(run, _)| run != hello.run) {
             let Claim { applied, held, .. } = earlier.and_then(|it| it.1).unwrap_or_default();
             let held = (if applied.index.0 <= held { applied.term.0 } else { 0 }, held);
-            // A later leader may have replaced entries that this one has counted.
+            // Ignore `matched` if the peer has a later term, whose leader may have replaced those
+            // entries.
             let matched = own.matched.filter(|_| term <= own.term).unwrap_or_default();
-            // A deposed leader's log may be long enough, with entries that were never committed.
+            // Compare the term too: a deposed leader's log may be long enough, with entries that
+            // were never committed.
             if term < matched.0.max(held.0) || last < matched.1.max(held.1) {
                 return true;
             }
@@ -175,7 +183,7 @@ impl Histories {
         }
     }
 
-    /// Notes that some run of `peer` has acknowledged the log up to `held`.
+    /// Notes that another process of `peer` has acknowledged the log up to `held`.
     pub(super) fn note_outrun(&mut self, peer: MemberId, held: u64) {
         self.outrun.insert(peer, held);
     }
@@ -193,7 +201,8 @@ impl Histories {
         })
     }
 
-    /// The run of `peer` that has sent the frames which are being processed, if it is admitted.
+    /// The id of the process of `peer` whose frames are being handled; `None` if the peer is not
+    /// admitted.
     pub(super) fn run_of(&self, peer: MemberId) -> Option<u64> {
         self.claims.get(&peer).map(|(run, _)| *run)
     }
@@ -222,7 +231,7 @@ impl Histories {
         }
     }
 
-    /// The peers of another history that were heard lately.
+    /// The number of peers with a different history that were heard recently.
     pub(in crate::replica) fn conflicts(&self, now: MonoTime) -> usize {
         self.conflicts.values().filter(|at| now.since(**at) < CONFLICT_TIME).count()
     }
@@ -242,13 +251,14 @@ impl Histories {
     }
 }
 
-/// HI1: whether two members of one cluster id must stay apart.
+/// Whether two members with the same cluster id have different histories, and so must not link
+/// (HI1).
 pub(super) fn differ(own: &Claim, other: &Claim, is_contradicted: bool) -> bool {
     (is_contradicted || !own.agrees_with(other)) && !planted::is(Planted::HistoryNotChecked)
 }
 
-/// HI3: why this member gives up its state for `other`, which differs from it; `None` without
-/// proof.
+/// The reason why this member must give up its state for that of `other`, which differs from it.
+/// `None` unless `other` is proven to supersede it (HI3).
 pub(super) fn cause_to_give_way(own: &Claim, other: &Claim) -> Option<&'static str> {
     if own.is_fenced_by(other) || planted::is(Planted::DivergedMemberDeletes) {
         return Some("the voters have lost entries that this member has applied");
@@ -257,8 +267,8 @@ pub(super) fn cause_to_give_way(own: &Claim, other: &Claim) -> Option<&'static s
         .then_some("the other members have gone back to etcd and were converted again")
 }
 
-/// The id that this member takes from the word of `other`. After a loss the id may be in no log,
-/// and any voter may have to commit it again.
+/// The history id that this member adopts from the claim of `other`, without having it in its log.
+/// After a loss the id may be in no log, and any voter may have to commit it again.
 pub(super) fn history_to_adopt(own: &Claim, other: &Claim) -> Option<History> {
     other.history.filter(|history| {
         own.history.is_none()
@@ -267,8 +277,9 @@ pub(super) fn history_to_adopt(own: &Claim, other: &Claim) -> Option<History> {
     })
 }
 
-/// Whether the peer has published itself in this history, and has none of it. It publishes only
-/// after it has applied the id, unless it was converted or upgraded.
+/// Whether the peer has served in this history, but now has none of its data. A member publishes
+/// its attributes only after it has applied the history's id, unless it was converted or upgraded,
+/// so it cannot lack that id otherwise.
 fn is_wiped(own: &Facts<'_>, hello: &Hello) -> bool {
     let has_begun_anew = |(claim, history): (Claim, History)| {
         matches!(claim.origin, Origin::Founding | Origin::Restore(_))
@@ -279,9 +290,10 @@ fn is_wiped(own: &Facts<'_>, hello: &Hello) -> bool {
         && (hello.is_blank || hello.claim.zip(own.claim.history).is_some_and(has_begun_anew))
 }
 
-/// Whether this sole voter runs in the place of a member of the peer's history. The peer must have
-/// two of its cluster id, member id and name: another cluster token changes both ids. A store
-/// without an id has no write yet, so it needs no leader's word.
+/// Whether this sole voter is really a member of the peer's cluster that has started alone. The
+/// peer's hello must match two of this member's cluster id, member id and name; a different cluster
+/// token changes both ids. A store without a history id has no write yet, so it believes any peer,
+/// and otherwise only a leader.
 fn is_counted_elsewhere(own: &Facts<'_>, hello: &Hello, is_foreign: bool) -> bool {
     let (identity, Claim { origin, history, .. }) = (own.file.identity, own.claim);
     let is_own_cluster = hello.sender.cluster_id == identity.cluster_id;
@@ -302,8 +314,9 @@ fn is_counted_elsewhere(own: &Facts<'_>, hello: &Hello, is_foreign: bool) -> boo
     own.file.is_sole_voter() && (origin == Origin::Founding || is_old_copy) && is_meant && has_say
 }
 
-/// The same for an etcd that has this cluster id, and has called at this member's URL. It has no
-/// history id, so a converted or restored sole voter is an old copy if that etcd `leads` it.
+/// Like `is_counted_elsewhere`, for an etcd that has this cluster id and has called at this
+/// member's URL. etcd has no history id, so a converted or restored sole voter counts as an old
+/// copy only if that etcd `leads` it.
 pub(super) fn is_counted_by_etcd(file: &MemberFile, caller: MemberId, leads: bool) -> bool {
     let is_stranger = file.members.get(caller).is_none() && !file.members.is_removed(caller);
     let has_say = match file.claim().origin {

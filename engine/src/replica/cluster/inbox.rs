@@ -25,8 +25,9 @@ use crate::state::{Command, FORMAT_LEVEL};
 use crate::types::{MemberId, Revision};
 
 impl Replica {
-    /// Takes the peers' events. One that acts on the Raft node at once must not overtake a message
-    /// that waits for the step, so it is left for the next turn.
+    /// Handles the peers' events, and adds their Raft messages to `inputs`. An event that acts on
+    /// the Raft node at once must not overtake a message that waits for the step, so it is left for
+    /// the next turn.
     pub(in crate::replica) fn receive(&self, core: &mut Core, inputs: &mut Inputs, now: MonoTime) {
         let is_independent = |event: &Event| {
             matches!(event, Event::Frame(Frame::Raft(_) | Frame::Forward(..)) | Event::Etcd(_))
@@ -65,7 +66,8 @@ impl Replica {
                     }
                 }
                 Event::Refused(refusal, claim) => self.on_refusal(core, from, refusal, claim),
-                // A leader knows by itself what the peer has acknowledged.
+                // Ignore this while there is a leader, which knows by itself what the peer has
+                // acknowledged.
                 Event::Outrun(_) if self.has_leader() => {}
                 Event::Outrun(held) => {
                     self.cluster.histories.borrow_mut().note_outrun(from, held);
@@ -84,7 +86,8 @@ impl Replica {
             Frame::Refusal(refusal @ (Refusal::Foreign | Refusal::WentBack), _, claim) => {
                 self.on_refusal(core, from, refusal, claim);
             }
-            // What was queued before its link was closed as foreign.
+            // Drop frames that were queued before the peer's link was closed for having another
+            // history.
             _ if self.cluster.histories.borrow().run_of(from).is_none() => {}
             Frame::Echo(sent_ns, clock) => {
                 let took = now.since(MonoTime(sent_ns));
@@ -95,8 +98,8 @@ impl Replica {
                 let is_default = !self.follows_default();
                 self.cluster.compare_clock(&self.io, from, MonoTime(sent_ns), clock, is_default);
             }
-            // A leader gets the list from its own log. A deposed one that took a newer list could
-            // count old acknowledgements as a quorum of it.
+            // Only a follower adopts a peer's list; a leader gets it from its own log. A deposed
+            // leader that took a newer list could count old acknowledgements as a quorum of it.
             Frame::Members(members)
                 if members.version > self.members().version
                     && !core.node.is_leader()
@@ -131,7 +134,7 @@ impl Replica {
         let largest = message.entries.iter().map(|entry| entry.data.len()).max().unwrap_or(0);
         let is_too_large = largest > wal.entry_bytes_max();
         if is_too_large && largest < WAL_RECORD_BYTES_MAX {
-            // The limit is fixed when the WAL is opened.
+            // The limit is fixed when the WAL is opened, so raising it takes a restart.
             self.cluster.record.raise_entry_limit(largest as u64, format!(
                 "the leader sent an entry of {largest} bytes, above this member's limit; start it \
                  again, with the --max-request-bytes of the other members"
@@ -170,7 +173,8 @@ impl Replica {
         let Status { report, applied, .. } = status;
         let is_current = status.members_version == version && self.members().get(from).is_some();
         let saved_version = (!status.is_list_unsaved).then_some(status.members_version);
-        // A mixed member gets the list only from the log, so it must be caught up without it.
+        // Track a peer in a mixed cluster even if its member list is outdated. It gets the list
+        // only from the log, so it must be caught up first.
         if status.has_met_etcd.is_some() && self.members().get(from).is_some() {
             self.cluster.peers.borrow_mut().entry(from).or_default();
         }
@@ -219,7 +223,8 @@ impl Replica {
         self.is_alarm_pending.set(self.submit_internal(command, Source::Member).is_ok());
     }
 
-    /// Derives the entry size limit and the fence from the statuses of all members.
+    /// Derives two values from the statuses of all members: the size limit for entries, and the
+    /// revision fence that Raft proposes if a quorum has lost writes.
     pub(in crate::replica) fn update_limits(&self, core: &mut Core) {
         let own = self.own_status(core);
         let peers = self.cluster.peers.borrow();
@@ -243,7 +248,8 @@ impl Replica {
         Status {
             report: core.node.own_report(),
             members_version: self.members().version,
-            // A ceiling below the revision comes from a rebuilt manifest, and says nothing.
+            // A ceiling below the revision comes from a rebuilt manifest, and says nothing. Report
+            // one that is safely far ahead.
             ceiling: if ceiling < reached {
                 Revision(reached.0 + REVISIONS_UNKNOWN_MAX)
             } else {
@@ -282,8 +288,9 @@ impl Replica {
         if is_due || !self.has_leader() || core.node.is_recovering() {
             self.send_status(&core);
         }
-        // A copy logs its own reason, and its cluster must not be changed for it.
-        // Where `default` is alone, it does not log.
+        // Skip these warnings for a copy: it logs its own reason, and their advice would make the
+        // operator change its cluster. A copy whose `default` is alone logs no such reason, so it
+        // does warn.
         let network = &self.cluster.network;
         let members = network.siblings.reference.borrow().as_ref().map(|it| it.members.len());
         if matches!(network.standing.get(), Standing::Member | Standing::Adopted)

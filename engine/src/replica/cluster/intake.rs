@@ -32,7 +32,8 @@ use crate::store::memory_limit::MemoryGuard;
 pub(in crate::replica) struct Intake {
     /// Since when this follower has taken no entries, because it has outgrown its memory.
     outgrown_since: Cell<Option<MonoTime>>,
-    /// Until then, the process may still hold the memory of a state that a snapshot has replaced.
+    /// Until this time, the process may still hold the memory of a state that a snapshot has
+    /// replaced.
     returning_until: Cell<MonoTime>,
 }
 
@@ -50,8 +51,9 @@ pub(super) struct Facts<'a> {
 }
 
 impl Intake {
-    /// Whether the entries of `append` must wait until this member has freed memory. It never needs
-    /// a further entry for that. `ahead` bytes of this turn's entries are not in the log yet.
+    /// Whether the entries of `append` must wait until this member has freed memory. Freeing it
+    /// never depends on a further entry. `ahead` bytes of this turn's entries are not in the log
+    /// yet.
     pub(super) fn lacks_memory(&self, own: &Facts<'_>, append: &Message, ahead: usize) -> bool {
         let backlog = own.log_bytes.saturating_sub(log_bytes_max(own.config));
         if !own.state.is_loaded()
@@ -63,8 +65,9 @@ impl Intake {
         let since = self.outgrown_since.take();
         let memory = own.memory.filter(|_| append.index < append.commit); // IN2
         let Some(memory) = memory else { return false };
-        // It meets the writes that took the place of a compaction's history at once. A removal
-        // that waits for a reader is not awaited, because a quorum may need this member.
+        // Wait for a pending history removal. A member that catches up gets the writes that reuse a
+        // compaction's space right after that compaction. A removal that waits for a reader is not
+        // awaited, because a quorum may need this member.
         let mvcc = &own.state.mvcc;
         let removable = mvcc.removable_bytes();
         if removable > 0 && memory.is_full_with(removable) && !mvcc.removal_is_blocked() {
@@ -85,7 +88,8 @@ impl Intake {
         self.outgrown_since.get().is_some()
     }
 
-    /// The size of the largest snapshot that fits, if waiting for memory has not helped.
+    /// The size of the largest snapshot that fits, if this member has outgrown its memory and
+    /// waiting has not helped.
     pub(super) fn wanted_snapshot_bytes(
         &self,
         memory: Option<&MemoryGuard>,
@@ -95,7 +99,7 @@ impl Intake {
         Some(memory.expect("IN1: it has outgrown a limit").room_bytes())
     }
 
-    /// This member leads, or has installed a snapshot.
+    /// Ends the outgrown state, because this member leads or has installed a snapshot.
     pub(super) fn note_caught_up(&self) {
         self.outgrown_since.set(None);
     }
@@ -105,18 +109,19 @@ impl Intake {
         self.returning_until.set(now + MEMORY_RETURN_TIME);
     }
 
-    /// Whether the process may be full only because of such a state.
+    /// Whether the process may be full only because a replaced state is still being freed.
     pub(in crate::replica) fn is_returning(&self, now: MonoTime) -> bool {
         now < self.returning_until.get()
     }
 }
 
-/// The entries that may be on their way to a follower, and those that may wait there.
+/// The limit on the bytes of entries that are in flight to a follower, and on those that wait there
+/// to be applied.
 pub(super) fn follower_bytes(config: &ReplicaConfig) -> u64 {
     config.buffer_bytes().saturating_mul(MEMORY_BUFFERS_PER_FOLLOWER)
 }
 
-/// The applied entries that a leader keeps in memory.
+/// The limit on the bytes of applied entries that a leader keeps in memory.
 pub(super) fn log_bytes_max(config: &ReplicaConfig) -> u64 {
     let factor = if config.mode == Mode::Memory { RAFT_LOG_MEMORY_MODE_FACTOR } else { 1 };
     (config.raft_log_bytes_max * factor).min(config.buffer_bytes())
@@ -129,7 +134,8 @@ mod tests {
     use crate::replica::tests::harness::config;
     use crate::state::StateConfig;
 
-    /// The entries follow index 10.
+    /// Only a member that is full and is catching up asks for a snapshot. The entries of the append
+    /// follow index 10.
     #[test]
     fn only_a_full_member_that_is_behind_asks_for_a_snapshot() {
         let (config, state) = (config(Mode::Safe), State::new(StateConfig::default()));

@@ -44,7 +44,8 @@ pub(super) struct Others<'a> {
 }
 
 impl Others<'_> {
-    /// `None` without other keyspaces. An error names each one that is not ready, with the cause.
+    /// Whether the other keyspaces are ready; `None` if there are none. An error names each one
+    /// that is not ready, with the cause.
     pub(super) fn readiness(&self) -> Option<Result<(), String>> {
         let reports = &self.reports;
         let problem = |name: &String| Some(format!("keyspace {name}: {}", self.problem(name)?));
@@ -52,7 +53,8 @@ impl Others<'_> {
         (!reports.is_empty()).then_some(if problems.is_empty() { Ok(()) } else { Err(problems) })
     }
 
-    /// Unlike the readiness, this includes NOSPACE, under which a keyspace still serves reads.
+    /// Each keyspace that has a problem, with the cause. Unlike `readiness`, this includes NOSPACE,
+    /// under which a keyspace still serves reads.
     pub(super) fn problems(&self) -> Vec<(String, &'static str)> {
         let problem = |name: &String| {
             let alarm = || self.group(name)?.has_no_space.then_some("it has the alarm NOSPACE");
@@ -99,7 +101,7 @@ impl Others<'_> {
         let used =
             recorded.filter(|(_, it)| it.generation > 0 && others().any(|id| it.is_run_by(id)));
         let mut names: BTreeSet<_> = used.map(|(name, _)| name.to_owned()).collect();
-        // During an upgrade they are not recorded yet.
+        // Add this process's own keyspaces, because during an upgrade they are not recorded yet.
         let own = reports.keys().filter(|name| self.report(name).is_none_or(|it| !it.is_new));
         names.extend(own.cloned());
         names
@@ -148,7 +150,8 @@ impl Others<'_> {
                 let left = || group.voters.iter().filter(|voter| **voter != id);
                 let intact = left().filter(|voter| group.intact.contains(voter)).count();
                 require(intact > left().count() / 2, Reason::KeyspaceNoQuorum)?;
-                // The keyspace would have fewer copies than the member list shows.
+                // Refuse to remove a working voter while the keyspace lacks one of `default`'s
+                // voters. It would have fewer copies than the member list shows.
                 let is_short = members.voters().any(|voter| !group.voters.contains(&voter.id));
                 let is_checked = self.config.cluster.strict_reconfig_check;
                 let is_refused = is_short && is_checked && group.intact.contains(&id);
@@ -158,7 +161,8 @@ impl Others<'_> {
         }
     }
 
-    /// Checks that the keyspaces `names` have followed, and that `default` `is_settled` too.
+    /// Checks that the keyspaces `names` have made `change` too, and that a quorum has saved the
+    /// new list in each of them and in `default` (`is_settled`).
     pub(super) fn have_followed(
         &self,
         names: &BTreeSet<String>,
@@ -195,6 +199,7 @@ mod tests {
         Group { has_leader: true, voters, in_sync, intact, is_settled: true, ..Group::default() }
     }
 
+    /// A membership change passes only if a recent report shows that the keyspace can make it too.
     /// In `default`, members 1 to 3 vote and 4 is a learner.
     #[test]
     fn a_change_needs_a_fresh_report_that_the_keyspace_can_follow() {

@@ -1,5 +1,5 @@
-//! Decides which followers get no announcements, because a slow disk would make them harmful or
-//! useless.
+//! Decides which followers may not commit ahead of the leader, because a slow disk would make that
+//! harmful or useless.
 //!
 //! The leader *announces* the index up to which its log is durable, so that a follower can commit
 //! without a second round trip. But linearizable reads must then cover the announced entries, and
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crate::limits::{LATENCY_NOISE, LATENCY_SAMPLES};
 
-/// The last few measurements of one time.
+/// The last few measurements of one latency.
 #[derive(Default)]
 pub(in crate::replica) struct Recent(VecDeque<Duration>);
 
@@ -21,7 +21,7 @@ impl Recent {
         self.0.push_front(time);
     }
 
-    /// Zero before the first.
+    /// The median of the measurements; zero before the first.
     pub(super) fn median(&self) -> Duration {
         let mut times = Vec::from(self.0.clone());
         times.sort_unstable();
@@ -38,20 +38,23 @@ pub(super) struct Follower {
 }
 
 impl Follower {
-    /// Whether announcements to `other` would make reads slower than they are without.
+    /// Whether this follower's disk is so slow that announcements to `other` would make reads
+    /// slower than they are without.
     fn is_too_slow_for(&self, other: &Follower) -> bool {
-        // Its own reads would wait for its disk, and save only the quicker round trip.
+        // Reads at this follower would wait for its disk, and save only the quicker round trip.
         let saved = self.round_trip.min(other.round_trip);
-        // The leader's would wait for its disk or for a response of the other, whichever is first.
+        // Reads at the leader would wait for this follower's disk or for a response of `other`,
+        // whichever is first.
         let added = self.disk_lag.min(other.round_trip.saturating_sub(self.round_trip));
         self.disk_lag > saved + LATENCY_NOISE || added > self.round_trip / 4 + LATENCY_NOISE
     }
 }
 
-/// The ids of those that get no announcements.
+/// The ids of the followers that get no announcements.
 pub(super) fn withheld_from(all: &[Follower]) -> Vec<u64> {
     let is_withheld = |to: &&Follower| {
-        // It would hear of the commit before its own write ends, and so gain nothing.
+        // Also a follower that would hear of the commit before its own write ends, and so gain
+        // nothing.
         let is_overtaken =
             |by: &Follower| to.disk_lag > by.round_trip + by.disk_lag + LATENCY_NOISE;
         all.iter().any(|it| it.id != to.id && (it.is_too_slow_for(to) || is_overtaken(it)))

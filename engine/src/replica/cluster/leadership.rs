@@ -34,7 +34,7 @@ pub(in crate::replica) struct Failover {
 }
 
 impl Failover {
-    /// It lasts for an election timeout.
+    /// Begins a failover, which lasts for an election timeout.
     pub(super) fn begin(&self, now: MonoTime, election_timeout: Duration) {
         self.until.set(now + election_timeout);
         self.begun.notify();
@@ -99,7 +99,7 @@ impl Replica {
         }
     }
 
-    /// The ids of the other voters that are wanted, as a list for the log.
+    /// The ids of the other voters that pass `is_wanted`, as a list for the log.
     pub(super) fn list_voters(&self, is_wanted: impl Fn(MemberId) -> bool) -> String {
         let members = self.members();
         let others = members.voters().map(|it| it.id).filter(|id| *id != self.identity.member_id);
@@ -107,7 +107,8 @@ impl Replica {
     }
 
     /// Fast failover. Once the leader's process is known to have ended, the followers need not wait
-    /// for the election timeout. They campaign by rank, to avoid a split vote; full ones last.
+    /// for the election timeout. They campaign in the order of their ids, to avoid a split vote.
+    /// Members with a full disk go last.
     pub(in crate::replica) async fn fail_over(self: Rc<Self>) {
         loop {
             self.cluster.failover.begun.notified().await;
@@ -117,7 +118,8 @@ impl Replica {
             let rank = if is_full { rank + self.members().len() } else { rank };
             let delay = FAILOVER_STAGGER * u32::try_from(rank).unwrap_or(0);
             let mut term = self.term();
-            // The first one waits too, until the others have lost the leader.
+            // Even the first candidate waits briefly, until the others have noticed the leader's
+            // loss too.
             self.io.sleep(delay + FAILOVER_STAGGER / 5).await;
             while !self.has_leader() && self.cluster.failover.lasts(self.io.now()) {
                 if std::mem::replace(&mut term, self.term()) != self.term() {

@@ -53,7 +53,8 @@ impl Replica {
         }
     }
 
-    /// The response to `LeaseTimeToLive`. Its keys, which may be many, come apart from it.
+    /// The response to `LeaseTimeToLive`. The lease's keys, which may be many, are returned
+    /// separately.
     ///
     /// # Errors
     /// As `lease_renew`.
@@ -110,7 +111,8 @@ impl Replica {
         result.unwrap_or(Err(reason.into()))
     }
 
-    /// `None` if this member is not the leader throughout.
+    /// Has this member's own lessor answer a request. `None` if this member is not the leader
+    /// throughout.
     pub(super) async fn ask_own_lessor(&self, question: Question) -> Option<i64> {
         let Question { id, renews, .. } = question;
         let Replica { lessor, view, state, .. } = self;
@@ -134,7 +136,8 @@ impl Replica {
         }
     }
 
-    /// Repeats the request after each election timeout. A late response to any copy counts.
+    /// Sends a lease request to the leader, and repeats it after each election timeout. A late
+    /// response to any of the copies counts. `None` if the caller should try again.
     async fn ask_leader(&self, lease: LeaseId, renews: bool) -> Option<i64> {
         let view = self.view.get();
         let confirms = self.config.cluster.has_shortcuts && !view.is_recovering;
@@ -146,7 +149,8 @@ impl Replica {
         let mut response = self.lessor.borrow_mut().expect_response(request)?;
         let frame = || Frame::LeaseRequest { request, lease, renews, term };
         while self.cluster.network.send(leader, &frame()) {
-            // Another leader or link drops the promise.
+            // A change of the leader or of the link drops the promise, which ends this wait with
+            // `None`.
             let answer = self.io.timeout(self.config.election_timeout(), &mut response).await;
             if let Some(seconds) = answer {
                 return seconds?;
@@ -171,7 +175,8 @@ impl Replica {
     }
 }
 
-/// Waits until no entry has changed only some of its keys, which shows in those of a lease.
+/// Waits until no entry is partly applied, because the keys of a lease would then show only some of
+/// its changes.
 ///
 /// # Errors
 /// `Stop`.

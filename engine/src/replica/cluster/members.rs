@@ -245,7 +245,8 @@ impl Replica {
     }
 
     /// Waits until a quorum of the present list has saved it, or all connected voters if those are
-    /// fewer, as after the addition of a second one. etcd does not tell, and counts as having it.
+    /// fewer, as after the addition of a second voter. An etcd member does not report this, and
+    /// counts as having saved it.
     pub(super) async fn wait_for_saved_list(&self) -> Result<(), Reason> {
         let (members, network) = (self.members().clone(), &self.cluster.network);
         let mut voters: Vec<_> = members.voters().map(|voter| voter.id).collect();
@@ -267,8 +268,9 @@ pub(super) fn has_saved_list(replica: &Replica, id: MemberId, version: u64) -> b
     replica.cluster.peers.borrow().get(&id).is_some_and(|peer| peer.saved_version >= version)
 }
 
-/// The leader logs etcd's invalid changes too, because that is how their proposer learns the
-/// error. It keeps back only those that etcd would make and this member cannot.
+/// Checks a membership change that an etcd member has proposed. The leader logs even an invalid
+/// change, because that is how its proposer learns the error. It refuses only the changes that etcd
+/// would make and this member cannot.
 fn check_etcd_change(members: &Members, change: &MemberChange) -> Result<(), Reason> {
     match members.check_change(change) {
         Err(reason @ (Reason::Unhealthy | Reason::NotEnoughStartedMembers)) => Err(reason),

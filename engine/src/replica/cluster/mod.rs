@@ -89,9 +89,9 @@ pub(super) struct Cluster {
     /// The size of the largest entry that this member and all known peers can store.
     pub(super) entry_bytes_max: Cell<usize>,
     status_sent: Cell<MonoTime>,
-    /// Each lease request that the leader serves for a peer holds a clone.
+    /// Counts the lease requests that the leader is serving for peers: each holds a clone.
     lease_tasks: Rc<()>,
-    /// Each unanswered keep-alive of a stream holds a clone.
+    /// Counts the unanswered keep-alives of all streams: each holds a clone.
     renewals: Rc<()>,
     is_removed: Cell<bool>,
     removal_waiters: RefCell<Vec<Promise<()>>>,
@@ -126,9 +126,11 @@ struct PeerState {
     clock: clocks::PeerClock,
     /// When its disk was last known to hang.
     hung_at: Option<MonoTime>,
-    /// The version of its saved member list, also from a status that has overtaken that list.
+    /// The version of the member list that the peer has saved to its file. It is also taken from a
+    /// status that arrives before this member knows that list.
     saved_version: u64,
-    /// The run and the sequence number of the last command that the peer forwarded.
+    /// The peer's process id and the sequence number of the last command that it forwarded, to skip
+    /// duplicates.
     forwarded: (u64, u64),
     /// Set while old entries or a snapshot are being read for the peer.
     is_catching_up: bool,
@@ -159,8 +161,9 @@ impl Cluster {
         }
     }
 
-    /// Takes the time, if any, that a peer has sent in its response to a request at `asked`. All
-    /// keyspaces of a process have the same clock, so only the one that `is_default` warns.
+    /// Checks a peer's wall clock for drift. `peer` is the time in its response to a request sent
+    /// at `asked`, if it has sent one. All keyspaces of a process have the same clock, so only the
+    /// one that `is_default` warns.
     fn compare_clock(
         &self,
         io: &Io,
@@ -210,7 +213,7 @@ impl Replica {
     #[must_use]
     pub fn peers(&self) -> Vec<PeerStatus> {
         let core = self.core.borrow();
-        // The last reading says nothing about a peer that has gone.
+        // Report no drift for a disconnected peer, because the last reading says nothing about it.
         let drift_s = |id: MemberId| {
             self.cluster.network.active_since(id)?;
             Some(self.cluster.peers.borrow().get(&id)?.clock.drift_s)

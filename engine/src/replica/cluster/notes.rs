@@ -51,7 +51,8 @@ impl Replica {
         Others { io, config, own, reports, state: self.state(), members: self.members() }
     }
 
-    /// `None` until `default` has sent a note.
+    /// The facts from which a keyspace other than `default` makes its decisions; `None` until
+    /// `default` has sent a note.
     pub(super) fn as_follower(&self) -> Option<Follower<'_>> {
         assert!(self.follows_default(), "FO1: the reference is this keyspace's own");
         let reference = self.cluster.network.siblings.reference.borrow();
@@ -64,7 +65,8 @@ impl Replica {
         })
     }
 
-    /// Sends this keyspace's note.
+    /// Sends this keyspace's note: from `default` its member list and table of keyspaces, and from
+    /// any other its report.
     pub(in crate::replica) fn tell_siblings(&self) {
         if self.follows_default() {
             let Some(follower) = self.as_follower() else { return };
@@ -137,13 +139,15 @@ impl Replica {
         if !self.other_keyspaces().concerned_by(&change, is_down).is_empty() {
             self.read_barrier().await?;
         }
-        // The reports are up to a tick old, and a keyspace may be in an election.
+        // Retry the check for a while: the reports are up to a tick old, and a keyspace may be in
+        // an election.
         let can_follow = || self.other_keyspaces().check(&change, is_down);
         let checked = self.poll(self.config.election_timeout(), can_follow).await;
         checked.inspect_err(|reason| self.on_refused(&change, *reason))?;
         let names = self.other_keyspaces().concerned_by(&change, is_down);
         let result = self.propose(Command::MemberChange(change.clone())).await;
-        // Tools take the error of a repeated call for a success, so it waits too.
+        // Also wait if the change was made earlier, because tools treat the error of a repeated
+        // call as a success.
         let is_made = |members: &Members| match change {
             MemberChange::Remove(id) => members.is_removed(id),
             MemberChange::Promote(id) => members.voters().any(|voter| voter.id == id),
@@ -180,7 +184,8 @@ impl Replica {
     }
 
     /// The last step before a keyspace serves. One that may be new, or may have lost everything,
-    /// waits for its record, and commits the fence that the record asks for.
+    /// waits until `default` has recorded it, and commits the revision fence that the record asks
+    /// for.
     pub(in crate::replica) async fn await_record(&self) -> Result<(), Error> {
         let revision = || self.state.borrow().mvcc.revision();
         let is_unwritten = revision() <= self.state.borrow().fenced.max(Revision::FIRST);
@@ -207,7 +212,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Why it is not safe to stop another member, as far as this keyspace is concerned.
+    /// Why this keyspace is not ready on this member, so that it is not safe to stop another
+    /// member.
     fn problem(&self) -> Option<&'static str> {
         let view = self.view.get();
         let problems = [

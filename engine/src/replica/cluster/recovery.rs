@@ -78,7 +78,8 @@ impl Replica {
     }
 }
 
-/// Whether `state` has all that the member `then` had reached, and no fence since.
+/// Whether `state` has all that the member had reached when it set its files aside, with no
+/// revision fence since. `then` is its file `members` from that time.
 fn holds(state: &State, then: &MemberFile) -> bool {
     state.history == then.history
         && then.reached.mark.index <= state.applied()

@@ -49,7 +49,7 @@ impl<T> Renewals<T> {
     }
 
     /// Whether another renewal should start. An empty queue always has room, so a caller without
-    /// room waits in `poll_next`.
+    /// room always has a result to wait for in `poll_next`.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.is_empty()

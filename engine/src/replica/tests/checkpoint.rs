@@ -206,6 +206,7 @@ fn an_unreferenced_checkpoint_is_ignored() {
 }
 
 /// An old copy of the WAL was put back beside a later checkpoint, which alone has the later writes.
+/// The start must fail, and keep that checkpoint.
 #[test]
 fn a_checkpoint_beyond_the_wal_is_not_removed() {
     let mut harness = Harness::new(6);
@@ -224,7 +225,8 @@ fn a_corrupt_checkpoint_fails_the_open() {
     let acked = Rc::new(RefCell::new(Vec::new()));
     harness.run(move |io| churn(io, 1, acked));
     let names = harness.world.list(harness.machine, "/data".as_ref());
-    // The process may have ended between two checkpoints, and the WAL refers to either.
+    // Damage every checkpoint: the process may have ended with two of them, and the WAL may refer
+    // to either.
     let names = Vec::from_iter(names.iter().filter(|name| name.ends_with(".checkpoint")));
     for path in names.iter().map(|name| std::path::Path::new("/data").join(name)) {
         assert!(harness.world.damage(harness.machine, &path, 5000, Damage::FlipBit(3)));
@@ -312,7 +314,8 @@ fn a_checkpoint_waits_for_a_removal_unless_it_is_needed() {
     }
 }
 
-/// A new reserve beside the old checkpoint would take more space than the run before it did.
+/// The checkpoint of an earlier process is reused as the reserved space for the next one. A new
+/// reserve beside it would take more space than that process needed.
 #[test]
 fn the_checkpoint_of_an_earlier_run_becomes_the_reserve() {
     let read = |harness: &Harness, suffix: &str| {

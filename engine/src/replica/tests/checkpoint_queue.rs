@@ -84,7 +84,8 @@ fn a_member_that_fails_in_its_turn_holds_nobody_back() {
     }
 }
 
-/// The first member's checkpoint never ends, and its status says that all is well.
+/// The first member's checkpoint never ends, and its status says that all is well. The others stop
+/// waiting for it one after the other, as their WALs grow.
 #[test]
 fn the_wait_for_a_stuck_checkpoint_ends_with_the_growth_of_the_wal() {
     let (mut cluster, [first, second, third]) = slow_cluster();

@@ -51,7 +51,7 @@ fn a_wrong_clock_is_seen_from_both_sides_until_it_is_set() {
     assert_eq!([0, 1, 2].map(|it| drifts(&cluster, it)), [[0.0; 2]; 3]);
 }
 
-/// Each response is up to three seconds old when it is read.
+/// Each response is up to three seconds old when it is read, which must not be reported as a drift.
 #[test]
 fn pauses_on_a_slow_link_are_no_drift() {
     let world = SimConfig { net_ns: (100_000_000, 100_000_001), ..SimConfig::default() };

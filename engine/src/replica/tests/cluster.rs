@@ -173,7 +173,8 @@ impl Cluster {
     }
 }
 
-/// The followers elect at once, and propose again what the dead leader never appended.
+/// When the leader is killed, the followers elect a new one at once, and propose again what the
+/// dead leader never appended.
 #[test]
 fn a_write_survives_the_leader_without_an_error_or_an_election_timeout() {
     let mut cluster = Cluster::new(Mode::Safe);
@@ -243,7 +244,8 @@ fn only_a_follower_takes_a_member_list_from_a_peer() {
     assert_eq!(leader.members().version, newer.version - 1);
 }
 
-/// Of two members, either is removed through either. Both lose power right after the response.
+/// Of two members, either is removed through either. Both lose power right after the response, and
+/// the remaining one must start alone.
 #[test]
 fn an_acknowledged_removal_survives_a_power_cut() {
     for (removed, asked) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
@@ -267,7 +269,8 @@ fn an_acknowledged_removal_survives_a_power_cut() {
     }
 }
 
-/// An idle watcher's event is compacted inside the jump of a snapshot. It must be cancelled.
+/// A snapshot skips over an idle watcher's event, which is already compacted. The watcher must be
+/// cancelled, and not silently miss the event.
 #[test]
 fn a_watcher_misses_no_event_over_a_snapshot() {
     let mut cluster = Cluster::new(Mode::Memory);
@@ -299,7 +302,8 @@ fn a_watcher_misses_no_event_over_a_snapshot() {
     );
 }
 
-/// The new state lacks versions that the export has yet to read.
+/// A snapshot from the leader ends an export in progress, because the new state lacks versions that
+/// the export has yet to read.
 #[test]
 fn a_snapshot_ends_the_exports_of_the_old_state() {
     let mut cluster = Cluster::new(Mode::Memory);
@@ -357,7 +361,8 @@ fn an_uncommitted_entry_is_not_applied_at_startup() {
     }
 }
 
-/// One member's loss needs no fence. When all lose everything, twice, revisions still never repeat.
+/// One member's loss needs no revision fence. When all lose everything, twice, revisions still
+/// never repeat.
 #[test]
 fn only_the_loss_of_a_quorum_is_fenced() {
     let mut cluster = Cluster::new(Mode::Memory);
@@ -399,7 +404,8 @@ fn an_entry_above_a_members_limit_is_no_panic() {
     assert_eq!(value(&cluster.replica(2), "a"), Some(large));
 }
 
-/// One follower applies a write of its own, as after a memory error.
+/// One follower applies a write of its own, as after a memory error. The CORRUPT alarm must name
+/// that member.
 #[test]
 fn the_member_whose_hash_differs_raises_corrupt() {
     let mut cluster = Cluster::new(Mode::Safe);
@@ -417,8 +423,8 @@ fn the_member_whose_hash_differs_raises_corrupt() {
     assert_eq!(cluster.propose(leader, put("b", "2")), Err(Reason::Corrupt.into()));
 }
 
-/// Three members convert alone. An entry that a quorum of etcd had is kept although none of them
-/// knew it to be committed, and a deposed leader's entry is dropped.
+/// Three members are each converted from etcd by themselves. An entry that a quorum of etcd had is
+/// kept although none of them knew it to be committed, and a deposed leader's entry is dropped.
 #[test]
 fn converted_members_agree() {
     let mut cluster = Cluster::stopped(Mode::Safe);

@@ -1,5 +1,6 @@
-//! What survives can be read: a copy that is made file by file while the member writes, and a
-//! checkpoint whose WAL is lost. Write number n puts n, so a whole state is known by one number.
+//! Data can be recovered from a copy that is made file by file while the member writes, and from a
+//! checkpoint whose WAL is lost. Write number n puts the value n, so one number identifies a whole
+//! state.
 
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -105,7 +106,8 @@ fn writes_in(replica: &Replica) -> u64 {
     last
 }
 
-/// A copy that begins after `before` writes, of which an earlier run made some.
+/// Makes a copy that begins after `before` writes, of which an earlier process made some. `during`
+/// more writes are made while it is being copied.
 fn copy_of(before: u64, during: u64, is_by_name: bool, mode: Mode) -> Files {
     let mut harness = Harness::new(before);
     harness.run(move |io| async move { Writer::open(&io, mode).await.write(before / 3).await });
@@ -116,7 +118,8 @@ fn copy_of(before: u64, during: u64, is_by_name: bool, mode: Mode) -> Files {
     })
 }
 
-/// In `/data`, the files are the original ones for the simulated disk.
+/// Puts `files` into `directory` on a new machine. The simulated id of a file follows its path, so
+/// in `/data` they count as the originals, and elsewhere as a copy.
 fn install(directory: &str, files: &Files) -> Harness {
     let mut harness = Harness::new(1);
     harness.world.make_dir(harness.machine, directory.as_ref());
@@ -128,7 +131,7 @@ fn install(directory: &str, files: &Files) -> Harness {
     harness
 }
 
-/// The writes that the member has, and its revision.
+/// Starts the member, and returns the number of writes that it has and its revision.
 fn start(harness: &mut Harness, directory: &'static str) -> Result<(u64, Revision), OpenError> {
     harness.run(move |io| async move {
         let replica = Replica::open(io.clone(), settings(directory, Mode::Safe)).await?;
@@ -149,8 +152,9 @@ fn is_refused<T>(started: &Result<T, OpenError>) -> bool {
     matches!(started, Err(OpenError::Wal(wal::OpenError::Corrupt(_))))
 }
 
-/// The copies begin at all points between two checkpoints, so some span a roll or a checkpoint.
-/// One whose only fault is a missing checkpoint cannot be told from damage (WC4).
+/// The copies begin at all points between two checkpoints, so some span a switch of segments or a
+/// checkpoint. Nearly all must start. A copy whose only fault is a missing checkpoint cannot be
+/// told from damage (WC4), and needs `recover`.
 #[test]
 fn a_copy_under_light_writes_starts_in_any_order() {
     let (mut fenced, mut cut, mut recovered) = (0, 0, 0);
@@ -257,7 +261,8 @@ fn the_bytes_of_an_uneven_copy_are_refused_in_place() {
     assert_eq!(start(&mut harness, "/data").unwrap().0, writes);
 }
 
-/// WC4: `cp -r` gives all files the present time, and some archives reset it.
+/// WC4: a copy must start even without its file times. `cp -r` gives all files the present time,
+/// and some archives reset it.
 #[test]
 fn an_uneven_copy_starts_without_its_file_times() {
     let mut files = copy_of(12, 4, true, Mode::Safe);
@@ -270,8 +275,8 @@ fn an_uneven_copy_starts_without_its_file_times() {
     }
 }
 
-/// WC2 and WC4, for each block with data and each segment. Zeros in the place of the last batch are
-/// what copying leaves too.
+/// WC2 and WC4: a copy is refused if any block with data is damaged, or any segment is missing. The
+/// exception is zeros in place of the last batch, which copying leaves too.
 #[test]
 fn damage_in_a_copy_is_refused() {
     let files = copy_of(9, 0, true, Mode::Safe);
@@ -351,7 +356,8 @@ fn a_checkpoint_without_its_wal_gives_its_data_through_power_cuts() {
     check(&mut install("/copy", &files));
 }
 
-/// The second loss takes the first fence with it, as no checkpoint was written in between.
+/// The WAL is lost twice, and the second loss takes the first fence with it, as no checkpoint was
+/// written in between. The second fence must still go far beyond the first.
 #[test]
 fn a_second_lost_wal_repeats_no_revision() {
     let mut harness = install("/data", &copy_of(120, 0, true, Mode::Safe));

@@ -35,7 +35,8 @@ async fn import(export: &mut Export, between: impl AsyncFn()) -> Result<Mvcc, Ex
     Ok(importer.finish().expect("a complete stream"))
 }
 
-/// The removal of an earlier compaction goes on under the cursor, and later ones wait.
+/// An export shows the state at its beginning. The removal of an earlier compaction goes on while
+/// it is read, and later removals wait for it.
 #[test]
 fn an_export_shows_its_beginning_despite_writes_and_compactions() {
     Harness::new(1).run(|io| async move {
@@ -73,7 +74,8 @@ fn a_wait_for_the_client_times_out() {
     });
 }
 
-/// The removal does not depend on the export being polled.
+/// A stalled export stops holding up a removal after its time limit, even though it is never
+/// polled.
 #[test]
 fn a_stalled_export_gives_way_to_a_removal() {
     Harness::new(2).run(|io| async move {
@@ -128,7 +130,8 @@ fn exports_are_limited_and_end_with_the_replica() {
     });
 }
 
-/// Removal passes, trimming and checkpoints take turns under exports that begin and end at random.
+/// Several exports begin and end at random, while history is removed and trimmed and checkpoints
+/// are written. Each must still show the state at its beginning.
 #[test]
 fn trimming_changes_none_of_several_exports() {
     Harness::new(6).run(|io| async move {

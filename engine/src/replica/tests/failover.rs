@@ -57,7 +57,7 @@ fn a_partition_below_the_election_timeout_keeps_the_leader() {
     });
 }
 
-/// As in the live migration of a virtual machine.
+/// The leader pauses and its connections are reset, as in the live migration of a virtual machine.
 #[test]
 fn a_reset_during_a_pause_keeps_the_leader() {
     expect_no_election(|cluster, leader| {
@@ -66,7 +66,7 @@ fn a_reset_during_a_pause_keeps_the_leader() {
     });
 }
 
-/// The request of the read is lost with the link.
+/// Each reset loses the read's request with the link. The read must be retried at once.
 #[test]
 fn resets_keep_the_leader_and_hardly_delay_a_read() {
     expect_no_election(|cluster, leader| {
@@ -107,7 +107,8 @@ fn a_killed_leader_is_replaced_within_50_ms() {
     assert!(cluster.world.now() - start < SECOND / 20);
 }
 
-/// As in etcd, or a cluster whose only fit member keeps losing its quorum would look calm.
+/// The same member winning again counts as a leader change, as in etcd. Otherwise a cluster whose
+/// only fit member keeps losing its quorum would look calm.
 #[test]
 fn a_leader_that_is_elected_again_is_counted_again() {
     let mut cluster = Cluster::new(Mode::Safe);

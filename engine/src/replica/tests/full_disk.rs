@@ -69,8 +69,9 @@ fn on_disk_of(kib: u64) -> Harness {
     harness
 }
 
-/// Each of these calls takes a block of the WAL, and together they fill all of its segments many
-/// times. The sizes differ in where the last checkpoint falls.
+/// Many small calls that add no data all succeed on a full disk. Each takes a block of the WAL, and
+/// together they fill all of its segments many times. The disk sizes differ in where the last
+/// checkpoint falls.
 #[test]
 fn small_calls_never_use_up_a_full_disk() {
     for kib in [2200, 3000, 3700, 4600, 6000, 9000] {

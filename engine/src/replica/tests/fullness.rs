@@ -47,7 +47,8 @@ fn the_quota_is_full_at_the_first_refusal() {
     expect_fullness(Harness::new(1), config, Resource::Quota);
 }
 
-/// The compaction keeps all tombstones, because they are in the revision that it names.
+/// The quota is free again although the compaction keeps all tombstones, which are in the revision
+/// that it names.
 #[test]
 fn a_quota_that_keys_without_values_have_filled_is_empty_after_one_delete() {
     Harness::new(1).run(|io| async move {

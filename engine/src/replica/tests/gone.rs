@@ -106,8 +106,9 @@ fn a_member_notices_that_only_its_segments_are_deleted() {
     assert_out_of_service(&mut cluster, 0);
 }
 
-/// GO3. The restored files have the same names, and are there before the periodic check. The
-/// deletion comes at many points in the life of segments, reserves and checkpoints.
+/// GO3: the directory is deleted and at once restored with the same file names, before the periodic
+/// check. The member must not touch the restored files. The deletion comes at many points in the
+/// life of segments, reserves and checkpoints.
 #[test]
 fn a_busy_member_leaves_a_directory_alone_that_is_restored_at_once() {
     for step in 0..40 {
@@ -118,7 +119,7 @@ fn a_busy_member_leaves_a_directory_alone_that_is_restored_at_once() {
         cluster.world.run_for(Duration::from_millis(7) * step);
         let restored = files(&cluster.world, "/data");
         delete(&mut cluster, 0);
-        // A call that the guard has already let through ends in this time.
+        // Wait for any file operation that had already passed the guard's check.
         cluster.world.run_for(Duration::from_millis(1));
         cluster.world.make_dir(FIRST, Path::new("/data"));
         restored.iter().for_each(|(path, bytes)| cluster.world.make_file(FIRST, path, bytes));

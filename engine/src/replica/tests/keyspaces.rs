@@ -22,7 +22,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const DEFAULT: usize = 0;
 const EVENTS: usize = 1;
 
-/// What a start of one keyspace has come to.
+/// The result of starting one keyspace; `None` while the start is still waiting.
 type Outcome = Option<Result<Rc<Replica>, String>>;
 
 struct Host {
@@ -214,7 +214,8 @@ async fn route(io: Io, transport: Rc<dyn Transport>, networks: Vec<(String, Rc<N
     }
 }
 
-/// The two added voters are a quorum of `default` without `events`, which only the first one holds.
+/// The two added voters are a quorum of `default`, but only the first member holds `events`. While
+/// it is down, they must wait and not found `events` anew.
 #[test]
 fn a_quorum_without_the_files_does_not_found_a_keyspace_again() {
     let mut site = Site::new(1, Mode::Safe);
@@ -231,7 +232,7 @@ fn a_quorum_without_the_files_does_not_found_a_keyspace_again() {
     assert!(site.has(1, "a") && site.has(2, "a"));
 }
 
-/// Whichever member leads which keyspace, and whichever takes the call.
+/// This holds whichever member leads which keyspace, and whichever member takes the call.
 #[test]
 fn a_removed_member_can_be_killed_as_soon_as_the_call_returns() {
     for case in 0..8 {
@@ -250,7 +251,8 @@ fn a_removed_member_can_be_killed_as_soon_as_the_call_returns() {
     }
 }
 
-/// Also not by `--auto-promote-learners`. Once the call succeeds, it votes in both keyspaces.
+/// A learner that lacks a keyspace is not promoted, not even by `--auto-promote-learners`. Once the
+/// promotion succeeds, it votes in both keyspaces.
 #[test]
 fn a_learner_is_promoted_only_with_every_keyspace() {
     for is_automatic in [false, true] {
@@ -273,7 +275,8 @@ fn a_learner_is_promoted_only_with_every_keyspace() {
     }
 }
 
-/// The second member votes in `default` and lacks `events`. It can go; the only holder cannot.
+/// The second member votes in `default` and lacks `events`. It can be removed, but the only member
+/// that holds `events` cannot.
 #[test]
 fn the_last_holder_of_a_keyspace_is_not_removed() {
     let mut site = Site::new(1, Mode::Safe);
@@ -286,7 +289,8 @@ fn the_last_holder_of_a_keyspace_is_not_removed() {
     assert_eq!(site.replica(0, EVENTS).members().len(), 1);
 }
 
-/// The third member has died with the keyspace in its settings. The record outlives all of that.
+/// The third member has died with the keyspace in its settings. It can be removed once no live
+/// member runs the keyspace. The keyspace's record survives that, so it does not start empty later.
 #[test]
 fn a_keyspace_that_no_member_runs_holds_up_no_change() {
     let mut site = Site::new(3, Mode::Safe);
@@ -321,7 +325,8 @@ fn a_keyspace_is_added_by_a_rolling_restart() {
     site.put(2, "a");
 }
 
-/// One member fetches its data again. Two or three wait, and go on when their volumes are back.
+/// One member without its volume fetches the data again. Two or three such members wait, and go on
+/// when their volumes are back.
 #[test]
 fn missing_volumes_lose_nothing() {
     let mut site = Site::new(3, Mode::Safe);
@@ -343,7 +348,8 @@ fn missing_volumes_lose_nothing() {
     assert!((0..3).all(|host| site.has(host, "a") && site.readyz(host).is_ok()));
 }
 
-/// It takes the file on every member, and the file counts once.
+/// The keyspace starts empty only when every member has the file `accept-loss`, which is then
+/// removed.
 #[test]
 fn an_accepted_loss_starts_the_keyspace_empty_behind_a_fence() {
     let mut site = Site::new(3, Mode::Safe);
@@ -402,7 +408,8 @@ fn a_rolling_restart_by_readyz_keeps_a_memory_keyspace() {
     assert_eq!(site.put(0, "b"), Revision(3));
 }
 
-/// A new `default` under another token, as after a restore, beside the files of `events`.
+/// `default` is founded anew under another cluster token, as after a restore, beside the old files
+/// of `events`. `events` must keep its data and still copy membership changes.
 #[test]
 fn a_keyspace_follows_a_default_with_other_ids() {
     let mut site = Site::new(3, Mode::Safe);
@@ -415,7 +422,8 @@ fn a_keyspace_follows_a_default_with_other_ids() {
     assert!(site.has(0, "a"));
 }
 
-/// The forced `default` keeps its table, so only the keyspace that has its files goes on.
+/// After `--force-new-cluster`, `default` keeps its table of keyspaces, so `events` starts only
+/// with its files, and not empty.
 #[test]
 fn a_forced_cluster_does_not_replace_a_missing_keyspace() {
     let mut site = Site::new(3, Mode::Safe);

@@ -41,7 +41,8 @@ fn narrow(bytes_per_s: u64) -> Cluster {
     cluster
 }
 
-/// The entry takes two election timeouts on each link, and fits in the send buffer.
+/// The entry takes two election timeouts on each link, and fits in the send buffer. Heartbeats and
+/// lease renewals must still get through.
 #[test]
 fn a_large_entry_delays_no_heartbeat_and_no_renewal() {
     let mut cluster = narrow(500_000);
@@ -67,7 +68,8 @@ fn a_large_entry_delays_no_heartbeat_and_no_renewal() {
     }
 }
 
-/// One part of the snapshot takes longer than the follower waits for a silent leader.
+/// One part of the snapshot takes longer than the follower waits for a silent leader. The transfer
+/// must still succeed at the first attempt.
 #[test]
 fn a_snapshot_with_a_large_value_crosses_a_narrow_link() {
     let mut cluster = narrow(100_000_000);
@@ -100,7 +102,8 @@ fn an_idle_link_stays() {
     assert_eq!(disconnects(&cluster), before);
 }
 
-/// 50 000 leases of 10 s need 15 000 renewals a second. Lease 0 does not exist.
+/// One stream must renew many leases concurrently, since 50 000 leases of 10 s need 15 000 renewals
+/// a second. Lease 0 does not exist.
 #[test]
 fn one_stream_renews_leases_concurrently_and_answers_in_order() {
     const COUNT: i64 = 5000;
@@ -161,7 +164,8 @@ fn the_renewals_of_all_streams_are_bounded() {
     });
 }
 
-/// A leader of an earlier release sends its late responses to whichever run is linked.
+/// A leader of an earlier release sends its late responses to whichever process of the follower is
+/// linked. After a restart, they must match none of the new requests.
 #[test]
 fn responses_to_an_earlier_run_match_no_request() {
     let mut cluster = Cluster::new(Mode::Safe);

@@ -74,6 +74,7 @@ fn a_full_store_restarts_and_takes_writes_after_deletes() {
 }
 
 /// The tombstones of long keys take as much memory as the keys, and outlast their own compaction.
+/// The full store must accept one more write, so that a later compaction can free them.
 #[test]
 fn a_store_full_of_tombstones_takes_the_one_write_that_lets_them_go() {
     Harness::new(1).run(|io| async move {
@@ -165,7 +166,8 @@ fn that_alarm_leaves_room_for_the_tombstones_of_all_keyspaces() {
     });
 }
 
-/// Without a new checkpoint, the next start would load all 19 keys beside the other keyspace's.
+/// A keyspace that has shrunk writes a checkpoint. Without it, the next start would load all 19
+/// keys beside the other keyspace's.
 #[test]
 fn a_restart_does_not_need_memory_that_another_keyspace_has_taken() {
     for (deleted, taken, loaded) in [(9, 0, 10), (4, 4, 15), (4, 0, 19)] {

@@ -38,7 +38,7 @@ impl Cluster {
         revisions.max().expect("some keys")
     }
 
-    /// The same, while `absent` gets none of the writes. It stays cut off.
+    /// Like `write_keys`, while `absent` gets none of the writes. It stays cut off.
     fn write_keys_without(&mut self, absent: usize, member: usize) -> Revision {
         self.isolate(absent, true);
         self.world.run_for(5 * SECOND);
@@ -80,7 +80,8 @@ fn nothing_is_lost_while_every_quorum_has_a_safe_member() {
     }
 }
 
-/// The members return in either mode. That must not hide what they have lost.
+/// The two unsafe members lose writes in a power cut, and restart in either mode. The new mode must
+/// not hide what they have lost.
 #[test]
 fn the_loss_of_an_unsafe_quorum_is_fenced_and_spares_what_the_safe_member_has() {
     for next_mode in [NoFsync, Safe] {
@@ -119,7 +120,8 @@ fn a_start_in_safe_mode_syncs_the_writes_of_the_unsafe_process() {
     }
 }
 
-/// The leader has counted acknowledgements that both followers have forgotten.
+/// The leader has counted acknowledgements that both followers have forgotten in a power cut. It
+/// must send those entries again.
 #[test]
 fn a_safe_leader_gives_its_followers_back_what_they_have_lost() {
     for mut cluster in clusters([Safe, NoFsync, NoFsync]) {

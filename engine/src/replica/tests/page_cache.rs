@@ -11,10 +11,11 @@ use super::preload::{KEYS, WAL_BYTES, files, filled, restart, small_segments};
 use crate::replica::{Mode, Replica, ReplicaConfig, WalDirectory};
 
 const SEGMENT_BYTES: u64 = 128 * 1024;
-/// The last segment in use, the prepared one, the manifest, and the last entries once more.
+/// The most that a start with a warm cache reads from the device: the last segment in use, the
+/// prepared one, the manifest, and the last entries once more.
 const DIRECT_BYTES_MAX: u64 = 3 * SEGMENT_BYTES + 64 * 1024;
 
-/// `fill` then leaves a checkpoint, and several segments after it.
+/// A configuration with which `fill` leaves a checkpoint, and several segments after it.
 fn with_checkpoint() -> ReplicaConfig {
     ReplicaConfig { checkpoint_log_bytes_min: WAL_BYTES * 6 / 10, ..small_segments() }
 }
@@ -60,7 +61,8 @@ fn a_repeated_start_reads_only_the_end_of_the_log_from_the_device() {
     }
 }
 
-/// WP2, WP3: the pages of each segment in turn date from before most of its batches.
+/// WP2, WP3: the cached pages of each segment in turn date from before most of its batches. The
+/// start must read that segment from the disk, and evict the stale pages.
 #[test]
 fn a_stale_segment_is_read_again_from_the_disk() {
     let mut stale_count = 0;
@@ -89,7 +91,8 @@ fn a_stale_segment_is_read_again_from_the_disk() {
     assert!(stale_count >= 4, "{stale_count}");
 }
 
-/// The pages of the checkpoint are those of an intact older one, as in a file that was reused.
+/// The cached pages of the checkpoint are those of an intact older one, as in a file that was
+/// reused. The start must still load the current one.
 #[test]
 fn a_stale_checkpoint_is_read_again_from_the_disk() {
     let mut harness = filled(with_checkpoint(), true);

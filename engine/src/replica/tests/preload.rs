@@ -1,4 +1,4 @@
-//! What a start reads, and that it takes no cached bytes for durable ones.
+//! What a start reads, and that it does not mistake cached bytes for durable ones.
 
 use std::path::{Path, PathBuf};
 

@@ -48,7 +48,8 @@ fn read(replica: &Replica) -> Pin {
     replica.state().pin(replica.status().revision, MonoTime(u64::MAX))
 }
 
-/// A read holds all later history, but an export only what it has to send.
+/// A pinned read holds on to all later history, but an export only to what it has to send. So under
+/// many writes the read is ended, and the export is not.
 #[test]
 fn an_export_that_fits_outlasts_a_read_and_any_writes() {
     Harness::new(1).run(|io| async move {
@@ -132,7 +133,8 @@ fn a_full_store_ends_only_a_stalled_export_that_holds_much() {
     }
 }
 
-/// The memory is taken elsewhere, so no write wakes this keyspace. NOSPACE would begin at 3 MiB.
+/// A read is ended when memory gets short, even though something else takes the memory and no write
+/// wakes this keyspace. NOSPACE would begin at 3 MiB.
 #[test]
 fn a_read_ends_before_the_process_is_full() {
     Harness::new(4).run(|io| async move {
@@ -150,7 +152,8 @@ fn a_read_ends_before_the_process_is_full() {
     });
 }
 
-/// Publishing is always late here. The watcher must be told of the events that it has lost.
+/// Publishing to the watchers is always behind here, so it loses its pin when writes need the room.
+/// The watcher must be told of the events that it has lost.
 #[test]
 fn late_publishing_gives_way() {
     Harness::new(5).run(|io| async move {
@@ -187,7 +190,8 @@ fn late_publishing_gives_way() {
     });
 }
 
-/// With 20 keys the snapshot fits beside the writes. With 60 it is sent again after them.
+/// Writes go on during a slow snapshot to a peer. With 20 keys the snapshot fits beside the writes.
+/// With 60 it is aborted, and sent again after them.
 #[test]
 fn a_slow_snapshot_to_a_peer_stops_no_writes() {
     for keys in [20, 60] {

@@ -102,7 +102,8 @@ fn a_slow_disk_at_the_nearer_follower_delays_no_read_at_the_leader() {
     assert!(times[3..].iter().all(|time| *time < TRIP * 6 / 5), "{times:?}");
 }
 
-/// One follower's disk hangs. The other falls silent, and then a write arrives.
+/// One follower's disk hangs. The other falls silent, and then a write arrives. The write fails,
+/// but the leader must still serve reads.
 #[test]
 fn the_leader_serves_reads_while_no_follower_can_store() {
     let mut cluster = Cluster::new(Mode::Safe);
@@ -135,8 +136,9 @@ fn no_member_is_forced_that_lacks_what_a_lost_follower_has_acknowledged() {
     assert!(failure.contains("it is the one to force"), "{failure}");
 }
 
-/// The acknowledgements of the follower that takes the writes are slow. The other one responds
-/// quickly, but its disk has just become slower still.
+/// A follower commits writes before the leader does, because its acknowledgements are slow and the
+/// other follower's disk has just become slower still. Reads and lease calls at the two other
+/// members must still see those writes.
 #[test]
 fn the_others_show_what_only_a_follower_has_applied() {
     for asked in [0, 2] {
@@ -174,7 +176,7 @@ async fn save(replica: Rc<Replica>) -> Result<bool, ExportError> {
     snapshot_barrier(&replica).await
 }
 
-/// Returns how long a comparison waits. It must not fail.
+/// Returns how long `leader_barrier` waits. It must not fail.
 async fn compare(replica: Rc<Replica>) -> Duration {
     let began = replica.io.now();
     leader_barrier(&replica).await.unwrap();
@@ -211,7 +213,8 @@ fn a_comparison_waits_only_while_the_member_leads() {
     assert!(!cluster.replica(leader).status().is_leader);
 }
 
-/// The leader's disk hangs, so it cannot apply a committed put, and hands over its role.
+/// The leader's disk hangs, so it cannot apply a committed put, and hands over its role. A snapshot
+/// must stop waiting then.
 #[test]
 fn a_snapshot_waits_only_while_the_member_leads() {
     let mut cluster = Cluster::new(Mode::Safe);
@@ -255,7 +258,8 @@ fn a_new_leader_that_cannot_commit_yet_refuses_only_snapshots() {
     assert_eq!(cluster.run(new, save), Err(ExportError::Behind));
 }
 
-/// The member without the shortcuts leads in one of the three clusters, and follows in the others.
+/// If one member has the round-trip shortcuts turned off, calls at a follower take two round trips.
+/// That member leads in one of the three clusters, and follows in the others.
 #[test]
 fn one_member_without_shortcuts_makes_the_leader_commit_first() {
     for plain in 0..3 {

@@ -1,4 +1,5 @@
-//! When a member gives up its files, what becomes of them, and who may vouch for that.
+//! When a member gives up its files, what becomes of them, and which peers can confirm that they
+//! have the data.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -103,7 +104,8 @@ fn without_room_for_both_a_repair_stops() {
     assert_eq!(value(&cluster.replica(2), "k0").as_deref(), Some("precious"));
 }
 
-/// The new voter has its member list and no entry, so the damaged files are the only copy.
+/// The new voter has its member list and no entry, so the damaged files are the only copy. They
+/// must stay in place, and no empty store may be served.
 #[test]
 fn a_blank_voter_vouches_for_nothing() {
     let mut cluster = Cluster::growing(Mode::Safe, false);
@@ -120,7 +122,8 @@ fn a_blank_voter_vouches_for_nothing() {
     assert!(cluster.replicas.borrow().iter().all(Option::is_none), "an empty store is served");
 }
 
-/// The leader has counted entries of the first run, which the second lacks.
+/// A new member restarts with an empty directory after the leader has counted its acknowledgements.
+/// It must still catch up.
 #[test]
 fn a_joiner_that_restarts_empty_catches_up() {
     for is_learner in [true, false] {
@@ -135,7 +138,8 @@ fn a_joiner_that_restarts_empty_catches_up() {
     }
 }
 
-/// The sole voter loses a write in a power cut, and fences. Its learner has the only copy.
+/// The sole voter loses a write in a power cut, and jumps its revision ahead. Its learner has the
+/// only copy of that write, and must keep it in the files that it sets aside.
 #[test]
 fn what_a_fence_has_given_up_stays_on_the_learner() {
     // A power cut may keep unflushed writes by chance.
@@ -162,7 +166,7 @@ fn what_a_fence_has_given_up_stays_on_the_learner() {
 }
 
 /// Two members go back to copies from the current term, and the third, which alone has the later
-/// writes, is damaged.
+/// writes, is damaged. The files that it sets aside must not be deleted.
 #[test]
 fn a_replacement_from_old_copies_deletes_nothing() {
     let mut cluster = Cluster::new(Mode::Safe);
@@ -186,7 +190,8 @@ fn a_replacement_from_old_copies_deletes_nothing() {
     assert!(cluster.find(2, "/data/set-aside-1", "k9").is_some());
 }
 
-/// The peers die in the middle of a repair, and the member is forced with what it has fetched.
+/// The peers die in the middle of a repair, and the member is forced into a new cluster with what
+/// it has fetched. The files that it has set aside must stay.
 #[test]
 fn a_later_recovery_keeps_the_files_of_an_abandoned_repair() {
     let mut cluster = Cluster::new(Mode::Safe);

@@ -115,7 +115,8 @@ fn a_snapshot_holds_each_base_once() {
     assert!(status.stored_bytes < status.db_size_bytes / 20, "{status:?}");
 }
 
-/// The member is killed right after the defragmentation.
+/// The member is killed right after the defragmentation. After the restart, no base may hold the
+/// deleted key's bytes again.
 #[test]
 fn a_restart_after_a_defragmentation_brings_back_no_deleted_bytes() {
     const SECRET: &str = "a secret that only the deleted key had";
@@ -144,7 +145,8 @@ fn a_restart_after_a_defragmentation_brings_back_no_deleted_bytes() {
     expect_equal(&mut cluster, "b", &object(1));
 }
 
-/// The WAL has 2.4 MB of values. Patches may fill an eighth of the memory, whole values all.
+/// The WAL has 2.4 MB of values, and is replayed with sharing off. Logged patches are expanded only
+/// until they fill an eighth of the memory, while values that were logged whole may fill all of it.
 #[test]
 fn a_replay_without_sharing_stays_within_the_memory_limit() {
     const STORED_BYTES_MAX: u64 = 840_000;
@@ -203,7 +205,8 @@ fn a_member_without_sharing_catches_up_within_the_memory_limit() {
     assert!(status.stored_bytes < status.db_size_bytes / 3, "{status:?}");
 }
 
-/// The state has no base then, but the checkpoint that it was loaded from has.
+/// With sharing off, the state has no base, but the checkpoint that it was loaded from has. So a
+/// defragmentation must still replace that checkpoint.
 #[test]
 fn a_defragmentation_without_sharing_replaces_the_checkpoint() {
     let mut cluster = cluster_with([true; 3]);
@@ -223,8 +226,9 @@ fn a_defragmentation_without_sharing_replaces_the_checkpoint() {
     assert!(cluster.replica(0).checkpointer.last_index() > before);
 }
 
-/// A member with `groups` of four large values, whose bases have lost their own versions. Each
-/// value differs from its base in `own_bytes`, at a place of its own.
+/// A member with `groups` of four large values. Each group shares a base whose own version was
+/// overwritten and compacted. Each value differs from its base in `own_bytes`, at a place of its
+/// own.
 async fn with_orphans(io: Io, groups: u64, own_bytes: usize) -> Rc<Replica> {
     let mut config = ReplicaConfig { shares_values: true, ..config(Mode::Memory) };
     (config.memory_limit, config.wal) = (Some(limit(1 << 30)), None);
@@ -249,7 +253,8 @@ fn text(seed: u64, size: usize) -> String {
     noise(seed, size).into_iter().map(|byte| char::from(byte & 127)).collect()
 }
 
-/// Without their old bases, these values need larger patches.
+/// Without their old bases, these values need larger patches, so the defragmentation must stop
+/// while memory is full.
 #[test]
 fn a_defragmentation_stops_before_the_memory_limit() {
     Harness::new(1).run(|io| async move {
@@ -262,7 +267,8 @@ fn a_defragmentation_stops_before_the_memory_limit() {
     });
 }
 
-/// The process has room, but the stores' part of the limit has not.
+/// The process has room, but the stores' portion of the limit has none. Repeated defragmentations
+/// must stop early, and writes must still fit.
 #[test]
 fn a_store_that_fitted_fits_after_any_defragmentation() {
     Harness::new(1).run(|io| async move {

@@ -75,7 +75,8 @@ fn a_leader_with_a_hung_disk_hands_over_and_no_lease_expires() {
     assert!(value(&replica, "lock").is_some());
 }
 
-/// A follower remembers its own stall for a long time, and it is longer than the leader's.
+/// A follower remembers its own earlier stall for a long time, and that stall was longer than the
+/// leader's. The leader must hand over all the same.
 #[test]
 fn a_sick_leader_hands_over_to_members_that_have_hung_earlier() {
     for is_full in [false, true] {
@@ -98,7 +99,8 @@ fn a_sick_leader_hands_over_to_members_that_have_hung_earlier() {
     }
 }
 
-/// Every heartbeat of the new leader asks for a response, which waits for the term to be durable.
+/// Every heartbeat of the new leader asks for a response, which the hung member holds back until
+/// its term is durable. Those responses must not pile up without limit.
 #[test]
 fn a_hung_member_keeps_a_bounded_number_of_messages() {
     let mut cluster = Cluster::new(Mode::Safe);
@@ -160,7 +162,8 @@ fn equally_slow_disks_keep_their_leader_and_elect_the_next() {
     }
 }
 
-/// Both followers time out within one flush. Without pre-vote, each then votes for itself.
+/// Both followers time out within one flush. Without pre-vote, each then votes for itself. The next
+/// election must succeed.
 #[test]
 fn a_split_vote_on_slow_disks_is_not_repeated() {
     for tenths in 0..8 {
@@ -182,7 +185,8 @@ fn a_split_vote_on_slow_disks_is_not_repeated() {
     }
 }
 
-/// The keep-alives that the followers take cannot reach the leader meanwhile.
+/// While the leader is cut off, the keep-alives that the followers receive cannot reach it, so it
+/// must revoke no lease.
 #[test]
 fn no_lease_expires_while_the_leader_hears_no_quorum() {
     let mut cluster = Cluster::new(Mode::Safe);
@@ -213,8 +217,8 @@ fn a_leader_with_a_full_disk_hands_over_and_catches_up_later() {
     assert_eq!((status.is_disk_full, status.keys_count), (false, 200));
 }
 
-/// It is sent more entries at once than its segments hold. If it took them all, they would wait in
-/// the WAL for a segment, and no checkpoint could be recorded behind them.
+/// A lagging follower is sent more entries at once than its segments hold. If it took them all,
+/// they would wait in the WAL for a segment, and no checkpoint could be recorded behind them.
 #[test]
 fn a_lagging_follower_takes_no_more_entries_than_it_has_room_for() {
     for kib in [400, 800, 1200] {

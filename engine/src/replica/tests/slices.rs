@@ -23,7 +23,8 @@ async fn fill(replica: &Replica, keys: u64) {
     }
 }
 
-/// Returns when the `slow` members have begun to revoke lease 1. Member 0 leads.
+/// Returns a cluster in which the `slow` members have begun to apply the revocation of lease 1.
+/// Member 0 leads.
 fn revoking(slow: &[usize], keys: u64, unloads: bool) -> Cluster {
     let mut cluster = Cluster::stopped(Mode::Safe);
     for member in 0..3 {
@@ -71,7 +72,8 @@ fn heartbeats_keep_alives_and_probes_do_not_wait() {
     assert_eq!(cluster.replica(0).term(), term);
 }
 
-/// The followers have acknowledged both the revocation and a later grant.
+/// The followers have acknowledged both the revocation and a later grant, while the leader is still
+/// applying the revocation. Its answers must reflect both.
 #[test]
 fn a_leader_that_is_behind_gives_no_stale_answer() {
     for (lease, ttl_s) in [(1, 0), (3, 60)] {
@@ -156,7 +158,8 @@ fn a_new_leader_renews_a_lease_that_it_has_not_reached() {
     assert_eq!(cluster.replica(1).state().leases.len(), 1, "all but lease 2 have expired");
 }
 
-/// Every step encodes `prev_kv`, also the one in the turn that has applied the compaction.
+/// Every publishing step encodes `prev_kv`, also the one in the turn that has applied the
+/// compaction.
 #[test]
 fn a_compaction_in_the_same_turn_changes_no_event() {
     let [alone, compacted] = [false, true].map(|compacts| {

@@ -19,7 +19,8 @@ use crate::store::memory_limit::Shortage;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Returns the leader, a member that will get a snapshot, and the third. 20 `keys` fill them.
+/// Returns a cluster with its leader, a member that will get a snapshot, and the third member. 20
+/// `keys` would fill a member's memory.
 fn with_one_behind(mode: Mode, keys: usize) -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::stopped(mode);
     for member in 0..3 {
@@ -113,7 +114,8 @@ fn a_member_outlives_a_failed_snapshot_and_its_leader() {
     }
 }
 
-/// Its log is the longest, but it has no keys to lead with.
+/// The member that has freed its keys has the longest log, but cannot lead without them. It must
+/// stop, so that the others can go on after a revision fence.
 #[test]
 fn in_memory_mode_the_last_member_with_a_log_stops() {
     let (mut cluster, [leader, behind, third]) = with_one_behind(Mode::Memory, 14);
@@ -134,7 +136,8 @@ fn in_memory_mode_the_last_member_with_a_log_stops() {
     assert!(cluster.replica(behind).status().compacted > reached, "a fence tells of the loss");
 }
 
-/// The leader's WAL has all that it has missed, but those entries would get it killed.
+/// The leader's WAL has all that the member has missed, but those entries would get it killed for
+/// lack of memory. It must wait for a snapshot that fits instead.
 #[test]
 fn a_member_that_outgrows_its_memory_skips_to_a_snapshot_that_fits() {
     let mut cluster = Cluster::stopped(Mode::Safe);

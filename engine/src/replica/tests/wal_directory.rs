@@ -69,7 +69,8 @@ fn a_wal_that_ends_before_a_checkpoint_is_refused() {
     });
 }
 
-/// The disk holds the first segment and the headroom, but no spare segment and no reserve.
+/// The disk holds the first segment and the headroom file, but no spare segment and no reserve. The
+/// next start must create its segment from the headroom.
 #[test]
 fn a_start_on_a_full_wal_disk_uses_the_headroom() {
     let mut harness = Harness::new(9);

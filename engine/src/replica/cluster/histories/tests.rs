@@ -51,7 +51,8 @@ fn hello(from: u64, claim: Claim) -> Hello {
     }
 }
 
-/// Member 2 has held 50 entries in its run 10, and member 4 was removed.
+/// Each row is a hello and its judgement. Member 2 has held 50 entries in its earlier process 10,
+/// and member 4 was removed.
 #[test]
 fn a_peer_is_judged_by_its_history_and_its_log() {
     use Judgement::{Agrees, Foreign, Removed, WentBack, Wiped};
@@ -85,7 +86,8 @@ fn a_peer_is_judged_by_its_history_and_its_log() {
 }
 
 /// Voters 1 to 5 had committed 100 entries, and member 6 has replaced 5 since. Members 2 and 3 have
-/// greeted with fewer, as a minority may.
+/// sent hellos with fewer entries, as a minority may. A third short voter proves a loss, unless it
+/// was added later or one of the two has caught up.
 #[test]
 fn only_a_quorum_of_the_old_voters_that_is_still_short_has_gone_back() {
     let file = file_of(&[1, 2, 3, 4, 6]);
@@ -117,7 +119,8 @@ fn only_a_verified_successor_makes_a_member_give_way() {
     assert_eq!(cause_to_give_way(&own, &Claim { is_leader: true, ..claim(8, 200) }), None);
 }
 
-/// Both ids follow from the cluster token, so a leader that knows neither is of another cluster.
+/// The cluster id and the member id are both derived from the cluster token, so a leader whose
+/// hello matches neither is of another cluster.
 #[test]
 fn a_sole_founder_is_stopped_only_by_a_cluster_with_its_token() {
     let (file, counted) = (file_of(&[1]), Judgement::CountedElsewhere { is_foreign: true });

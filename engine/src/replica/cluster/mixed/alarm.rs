@@ -26,7 +26,7 @@ pub(super) struct Alarm {
     is_held: Cell<bool>,
 }
 
-/// What a member does that is short of memory, besides refusing its own clients.
+/// How a member reacts to being short of memory, besides refusing its own clients' writes.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Reaction {
     Raise,
@@ -36,7 +36,8 @@ pub(super) enum Reaction {
 }
 
 impl Alarm {
-    /// `is_exhausted` measures whether the kernel would soon kill the process.
+    /// Chooses the reaction to a shortage of memory. `is_exhausted` measures whether the kernel
+    /// would soon kill the process.
     pub(super) fn react(&self, roster: &Roster, is_exhausted: impl FnOnce() -> bool) -> Reaction {
         if !may_have_etcd(roster) || !roster.has_quorum(has_room) {
             Reaction::Raise
@@ -56,7 +57,8 @@ impl Alarm {
         self.is_held.get()
     }
 
-    /// Whether to propose the end of the alarm. It is held until the state no longer has it.
+    /// Whether to propose the end of the alarm that this member holds, because the others can go on
+    /// without it. The alarm counts as held until the state no longer has it.
     pub(super) fn release(&self, roster: &Roster, is_raised: bool) -> bool {
         assert!(self.is_held(), "MA2");
         self.is_held.set(is_raised || !is_spare(roster));

@@ -16,7 +16,8 @@ pub(super) struct CommitRecord {
 }
 
 impl CommitRecord {
-    /// Returns whether the index has not moved for a tick. Until then, the next entry may store it.
+    /// Returns whether the commit index has not moved for a tick. While it still moves, the next
+    /// entry is likely to store it anyway.
     pub(super) fn tick(&self, commit: u64) -> bool {
         self.at_last_tick.replace(commit) == commit
     }

@@ -56,7 +56,7 @@ enum Answer {
     FutureRevision,
 }
 
-/// The fresh hashes at one revision.
+/// One round of comparisons, which asks the peers for freshly computed hashes at one revision.
 pub(super) struct Round {
     revision: i64,
     /// The term and the leader when the round began.
@@ -67,29 +67,31 @@ pub(super) struct Round {
 }
 
 impl Round {
-    /// Whether the peer's revision alone shows a difference (MH2). `own` and `leadership` are
-    /// later.
+    /// Whether the peer's revision alone proves that its keys differ from ours (MH2). `own` and
+    /// `leadership` were read after the peer had answered.
     fn rules_out(&self, theirs: i64, has_applied: bool, own: i64, leadership: (u64, u64)) -> bool {
         theirs > own || (theirs < self.revision && has_applied && leadership == self.leadership)
     }
 }
 
 impl Comparer<'_> {
-    /// `None` without a leader.
+    /// Begins a round at the current revision, once this member has caught up. `None` without a
+    /// leader.
     pub(super) async fn begin(&self) -> Option<Round> {
         (self.read_index)().await?;
         let (view, revision) = (self.view.get(), self.state.borrow().mvcc.revision().0);
         let mut informed = (self.roster)().ids(|it| it.protocol == Protocol::Etcd);
         informed.retain(|id| id.0 == view.leader || (self.matched)(*id) >= Some(view.applied));
-        // Its heartbeats carry the commit index.
+        // A second read index makes the leader send heartbeats, which tell the `informed` members
+        // the commit index.
         (self.read_index)().await?;
         Some(Round { revision, leadership: (view.term, view.leader), informed, own: None })
     }
 
-    /// `None` if the two cannot be compared now.
+    /// Compares this member's hash with that of `peer`. `None` if the two cannot be compared now.
     pub(super) async fn compare(&self, round: &mut Round, peer: &Peer) -> Option<Opinion> {
         let (theirs, current, has_applied) = self.fetch(round, peer).await?;
-        // After this, no sound member has applied more than this one.
+        // After this, no healthy member has applied more than this one.
         (self.read_index)().await?;
         let (view, revision) = (self.view.get(), self.state.borrow().mvcc.revision().0);
         if round.rules_out(current, has_applied, revision, (view.term, view.leader)) {
@@ -112,13 +114,15 @@ impl Comparer<'_> {
         if are_equal(own, theirs)? {
             return Some(true);
         }
-        // The peer may have applied the end of the move before this member.
+        // Catch up before calling it a difference: the peer may have applied the end of the move
+        // before this member (MH4).
         (self.read_index)().await?;
         self.state.borrow().is_mixed().then_some(false)
     }
 
-    /// Returns the peer's hash and revision, and whether it had applied all that this member had.
-    /// One that does not reach the round's revision is asked for its own.
+    /// Returns the peer's hash and revision, and whether it had applied all that this member had. A
+    /// peer that does not reach the round's revision is finally asked for the hash at its own
+    /// revision.
     async fn fetch(&self, round: &Round, peer: &Peer) -> Option<(HashKv, i64, bool)> {
         for attempt in 1..=ETCD_HASH_ATTEMPTS_MAX {
             let has_applied = peer.protocol == Protocol::Native
@@ -134,13 +138,15 @@ impl Comparer<'_> {
         None
     }
 
-    /// What to ask for, since the compacted revision may give a kept hash on only one side.
+    /// The revision to ask for to get a freshly computed hash: 0 in place of the compacted
+    /// revision, for which only one side may return a hash that it has kept.
     fn fresh(&self, revision: i64) -> i64 {
         if revision == self.state.borrow().mvcc.compacted().0 { 0 } else { revision }
     }
 
-    /// The hash that a follower has kept of the last compaction but one. Only the hash of the
-    /// last names that revision, and a follower that has restarted since computes it instead.
+    /// The hash that a follower has kept of the second-to-last compaction. That revision is learned
+    /// from the hash of the last compaction, which a follower that has restarted since has to
+    /// compute.
     pub(super) async fn earlier_kept(&self, follower: &Peer) -> Option<HashKv> {
         let last = Some(self.state.borrow().mvcc.compacted().0).filter(|last| *last > 0)?;
         let earlier = self.kept(follower, last).await?.compact_revision;
@@ -160,7 +166,7 @@ impl Comparer<'_> {
         }
     }
 
-    /// Asks for as long as the peer keeps its link.
+    /// Asks `peer` for its hash at `revision`, and waits for as long as the peer keeps its link.
     async fn ask(&self, peer: &Peer, revision: i64) -> Option<Answer> {
         let request =
             Request::new(&format!("GET {HASH_PATH}"), json!({"revision": revision}).to_string());
@@ -200,12 +206,13 @@ impl Comparer<'_> {
     }
 }
 
-/// MH1: `None` unless the two cover the same revisions.
+/// Whether two hashes are equal. `None` unless they cover the same revisions (MH1).
 fn are_equal(one: HashKv, other: HashKv) -> Option<bool> {
     (HashKv { hash: other.hash, ..one } == other).then_some(one == other)
 }
 
-/// Where no key is live, etcd also hashes the compacted records that it has yet to remove.
+/// Whether etcd's hash may include compacted records that it has yet to remove. That happens if no
+/// key is live, and the hash then proves no difference.
 fn may_have_leftovers(state: &State, hash: HashKv) -> bool {
     let (at, mut is_empty) = (Revision(hash.hash_revision), true);
     if at >= state.mvcc.compacted() {
@@ -235,7 +242,8 @@ mod tests {
         }
     }
 
-    /// The member applies a committed `Finish` only when it asks for the read index.
+    /// Hashes from before and after the end of the move are not reported as different (MH4). In
+    /// this test, the member applies a committed `Finish` only when it asks for the read index.
     #[test]
     fn the_end_of_the_move_is_no_difference() {
         let bumped = || {

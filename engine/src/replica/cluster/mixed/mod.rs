@@ -40,7 +40,7 @@ use crate::types::Revision;
 #[derive(Default)]
 pub(in crate::replica) struct Mixed {
     alarm: alarm::Alarm,
-    /// Each hash that is computed for a peer holds a clone.
+    /// Counts the hashes that are being computed for peers: each holds a clone.
     hash_requests: Rc<()>,
     proof: proof::Proof,
     commit: commit::CommitRecord,
@@ -54,13 +54,14 @@ pub(in crate::replica) struct Mixed {
 pub struct MixedStatus {
     /// The members that ran etcd when they were last heard.
     pub etcd_members: usize,
-    /// The last revision at which this process has had the hash of an etcd member; 0 for none.
+    /// The last revision at which this process has found its hash equal to that of an etcd member;
+    /// 0 for none.
     pub equal_revision: Revision,
     /// The members whose keys differed from this one's when they were last compared.
     pub differing_members: usize,
 }
 
-/// Why a move is not known to be finished.
+/// Why a move from etcd is not known to be finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NotFinished {
     /// Nothing was proposed. The text has the cause and the next step.

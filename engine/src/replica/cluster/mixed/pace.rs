@@ -46,7 +46,7 @@ impl Window {
         }
     }
 
-    /// Waits until a refill is due and etcd has caught up, and makes it.
+    /// Waits until a refill is due and etcd has caught up, and then refills the window.
     pub(super) async fn refill(&self, io: &Io, network: &Network, roster: impl Fn() -> Roster) {
         while !self.is_refill_due() {
             self.refill_due.notified().await;
@@ -67,7 +67,7 @@ impl Window {
     }
 }
 
-/// The operations of the longer branch, at any depth.
+/// The number of operations in the longer branch, including those of nested transactions.
 fn operations(txn: &TxnRequest) -> usize {
     let count = |request: &Request| match request {
         Request::RequestTxn(nested) => operations(nested),

@@ -38,7 +38,7 @@ use crate::types::{MemberId, Revision};
 #[derive(Default)]
 pub(super) struct Proof {
     tally: RefCell<Tally>,
-    /// From when on this member may serve.
+    /// The time from which this member may serve clients. `None` until the comparisons begin.
     opens_at: Cell<Option<MonoTime>>,
     equal_revision: Cell<Revision>,
 }
@@ -53,12 +53,13 @@ pub(super) struct Prover<'a> {
 }
 
 impl Proof {
-    /// MP1: whether this member must not serve yet.
+    /// Whether this member must not serve clients yet, because it awaits its first round or is
+    /// outvoted (MP1).
     pub(super) fn is_awaited(&self, is_outvoted: bool, now: impl FnOnce() -> MonoTime) -> bool {
         is_outvoted || self.opens_at.get().is_none_or(|at| now() < at)
     }
 
-    /// The last revision at which an etcd member was equal.
+    /// The last revision at which an etcd member had the same hash as this one.
     pub(super) fn equal_revision(&self) -> Revision {
         self.equal_revision.get()
     }
@@ -68,13 +69,15 @@ impl Proof {
         self.tally.borrow().differing()
     }
 
-    /// MP3: whether every peer is linked, and has been equal since.
+    /// Whether every peer is linked, and has had the same hash as this member on its present link
+    /// (MP3).
     pub(super) fn is_complete(&self, roster: &Roster) -> bool {
         let tally = self.tally.borrow();
         roster.peers.iter().all(|it| it.since.is_some_and(|since| tally.is_proved(it.id, since)))
     }
 
-    /// The peers that can be asked. Those for which it costs the cluster least come first.
+    /// The peers that can be asked for a hash, cheapest for the cluster first: Ringbolt members,
+    /// then etcd followers, then an etcd leader.
     fn askable(&self, roster: &Roster, leader: MemberId) -> Vec<Peer> {
         let is_proved = self.equal_revision() > Revision(0);
         let is_deputy =
@@ -98,8 +101,9 @@ impl Proof {
 }
 
 impl Prover<'_> {
-    /// The task that compares, until the move is finished. A member that was outvoted still has a
-    /// sound log, but must not expire leases by its state, so it calls `stay_follower`.
+    /// The task that compares hashes, until the move is finished. A member that was outvoted still
+    /// has a sound log, but must not lead and expire leases based on its state, so it calls
+    /// `stay_follower`.
     pub(super) async fn keep_comparing(&self, stay_follower: impl Fn()) {
         let (proof, Comparer { io, state, .. }) = (self.proof, &self.comparer);
         let was_compared = was_compared(io, &self.config.directory).await;
@@ -115,7 +119,8 @@ impl Prover<'_> {
                 stay_follower();
             }
             let had_no_difference = proof.differing().is_empty();
-            // The hash of a compaction costs etcd nothing once a later one has followed.
+            // Remember the superseded compaction. etcd has kept its hash, so asking for it costs
+            // nothing once a later compaction has followed.
             if latest != compacted() {
                 superseded =
                     Some(std::mem::replace(&mut latest, compacted())).filter(|it| it.0 > 0);
@@ -125,7 +130,8 @@ impl Prover<'_> {
                 (superseded, kept_due) = (None, io.now() + ETCD_HASH_INTERVAL);
                 self.compare_kept(&peers, own).await;
             }
-            // A supervisor that restarts this member must not make it stall etcd each time.
+            // Do not ask etcd to hash a large store again right after a start, or a supervisor that
+            // keeps restarting this member would stall etcd each time.
             let spares_etcd = bytes > ETCD_HASH_FREE_BYTES
                 && (has_differed || was_compared)
                 && io.now().since(started) < ETCD_HASH_RETRY_MAX;
@@ -199,7 +205,8 @@ impl Prover<'_> {
         ))
     }
 
-    /// One round with the peers that are `due`. The `spared` ones only break a tie.
+    /// Runs one round of comparisons with the peers that are `due`, and acts on the majority. The
+    /// `spared` peers are asked only to break a tie.
     async fn compare(&self, due: &[Peer], spared: &[Peer]) -> Option<Vec<(MemberId, Opinion)>> {
         let (mut round, mut opinions) = (self.comparer.begin().await?, Vec::new());
         let (own, mut side, mut is_disputed) =
@@ -237,8 +244,9 @@ impl Prover<'_> {
         Some(opinions)
     }
 
-    /// Follows a costly hash of `etcd` that was equal. Its kept hash stands in for this member's,
-    /// which has none from before its start.
+    /// Called after the follower `etcd` has computed a costly hash that was equal. Checks the etcd
+    /// leader cheaply, with a hash that both have kept from a compaction. The follower's stands in
+    /// for this member's, which has kept none from before its start.
     async fn follow_up(&self, etcd: &Peer, spared: &[Peer]) {
         if let Some(leader) = spared.iter().find(|peer| peer.has_deputy)
             && let Some(hash) = self.comparer.earlier_kept(etcd).await
@@ -261,7 +269,7 @@ impl Prover<'_> {
         }
     }
 
-    /// Repeats in the log what needs the operator.
+    /// Logs, at a limited rate, any difference that needs the operator.
     fn report(&self) {
         self.proof.tally.borrow_mut().retain(&self.record.get().members);
         let (differing, record) = (self.proof.differing(), self.record);
@@ -293,7 +301,8 @@ const FIND_THE_ODD: &str = "move no further member. Compare all at one revision 
     endpoint hashkv --cluster --rev REVISION. Keep the directory of the odd one, and replace it \
     with etcdctl member remove and member add";
 
-/// The refusal to finish, because the members `ids` differ.
+/// The message that refuses to finish the move, because the keys of the members `ids` differ from
+/// this one's.
 fn name_the_odd(members: &Members, own: MemberId, side: &Majority, ids: &[MemberId]) -> String {
     let own = named(members, &[own]);
     let odd = match side {
@@ -316,7 +325,7 @@ mod tests {
 
     const HASH: HashKv = HashKv { hash: 1, compact_revision: -1, hash_revision: 9 };
 
-    /// Member 2 leads. A star marks a peer that has a deputy.
+    /// Member 2 leads. A star marks an etcd leader in whose place another etcd can be asked.
     #[test]
     fn the_leader_of_etcd_is_asked_last() {
         let rows = [

@@ -79,7 +79,8 @@ pub(super) struct HoldOff {
 }
 
 impl Reception {
-    /// At the start: holds off until `TOO_LARGE_FILE` has shown that the last run did not.
+    /// Sets at the start whether to hold off. A member holds off until `TOO_LARGE_FILE` has shown
+    /// that the previous process did not.
     pub(super) fn resume(&self, may_have_held_off: bool) {
         self.holds_off.set(may_have_held_off);
     }
@@ -88,12 +89,12 @@ impl Reception {
         self.holds_off.get()
     }
 
-    /// Returns whether to take a snapshot now. If so, `end` must follow.
+    /// Returns whether to accept a snapshot now. If so, `end` must follow.
     pub(super) fn begin(&self) -> bool {
         !self.holds_off() && !self.is_busy.replace(true)
     }
 
-    /// Returns the size of the database.
+    /// Ends the reception that `begin` has started, and returns the size of the database.
     pub(super) fn end(&self) -> u64 {
         assert!(self.is_busy.replace(false), "MS1");
         self.bytes.take()
@@ -109,7 +110,8 @@ impl Reception {
     ) -> Result<(), Failure> {
         assert!(self.is_busy.get(), "MS1");
         let (mut writer, mut next) = (BulkWriter::create(io, path).await?, Some(start));
-        // etcd's file grows for as long as it is being sent.
+        // Write at full speed, because etcd's own file keeps growing for as long as it is being
+        // sent.
         writer.set_throttle(Throttle::Off);
         let copied = async {
             while let Some(piece) = next.take() {
@@ -134,7 +136,8 @@ impl Reception {
         self.failures.set(0);
     }
 
-    /// Returns the text for both logs, and whether this member holds off from now on.
+    /// Records a failed reception. Returns the text that both members log, and whether this member
+    /// holds off from now on.
     pub(super) fn fail(&self, failure: Failure, directory: &Path) -> (String, Option<HoldOff>) {
         let needed_bytes = 2 * self.bytes.get();
         let text = match &failure {
@@ -162,8 +165,8 @@ impl Reception {
         (text.clone(), Some(HoldOff { failure, needed_bytes, error: text }))
     }
 
-    /// Lasts until the cause may have passed, this member has advanced without that snapshot, or
-    /// the cluster has no quorum without it. `facts` gives the log's last index, and the peers.
+    /// Holds off until the cause may have passed, this member has advanced without that snapshot,
+    /// or the cluster has no quorum without it. `facts` gives the log's last index, and the peers.
     pub(super) async fn hold_off(
         &self,
         hold: HoldOff,
@@ -177,7 +180,8 @@ impl Reception {
         let (since, last) = (io.now(), facts().0);
         let is_noted = matches!(failure, Failure::NoMemory)
             && (is_too_large(io, config).await || note_too_large(io, config, true).await);
-        // Without a size, the failure was that of an earlier run.
+        // The time from which a missing quorum can end the hold. It is now if no size is known,
+        // because the failure was then that of an earlier process.
         let mut needed_from =
             if needed_bytes == 0 { since } else { since + ETCD_SNAPSHOT_NEEDED_PAUSE };
         while facts().0 == last {
@@ -210,7 +214,8 @@ impl Reception {
     }
 }
 
-/// Returns the message, and the bytes that have arrived after it.
+/// Reads the Raft message at the start of the body. Also returns the bytes that have arrived after
+/// it.
 pub(super) async fn read_message(http: &mut Http) -> Result<(Message, Vec<u8>), String> {
     let mut start = Vec::new();
     loop {

@@ -41,14 +41,15 @@ pub(super) fn lease(LeaseId(id): LeaseId, renews: bool) -> Request {
     Request::new("POST /leases/internal", Builder::default().message(1, inner).finish())
 }
 
-/// Decodes either request. prost would recurse on groups without a limit.
+/// Decodes either lease request. It does not use prost, which would recurse on protobuf groups
+/// without a limit.
 pub(super) fn parse_lease(body: &[u8], renews: bool) -> Option<LeaseTimeToLiveRequest> {
     let body = protobuf::Message::parse(body).ok()?;
     let body = if renews { body } else { protobuf::Message::parse(body.bytes(1)).ok()? };
     Some(LeaseTimeToLiveRequest { id: body.number(1).cast_signed(), keys: body.number(2) != 0 })
 }
 
-/// A `ttl` of 0 means that the lease is gone.
+/// The response to a renewal. A `ttl` of 0 means that the lease is gone.
 pub(super) fn renewed(id: i64, ttl: i64) -> Response {
     let header = Some(ResponseHeader::default());
     match ttl {
@@ -79,7 +80,7 @@ pub(super) fn promotion(id: MemberId, token: Option<&str>) -> Request {
     Request { fields, ..Request::new(&format!("POST {PROMOTE}{}", id.0), "") }
 }
 
-/// `None` for an error that etcd does not know.
+/// The response to a promotion, as etcd would send it. `None` for an error that etcd does not know.
 pub(super) fn promoted(result: &Result<Members, Error>) -> Option<Response> {
     let Ok(members) = result else {
         let found = REFUSALS.into_iter().find(|(reason, ..)| *result == Err((*reason).into()));
@@ -104,8 +105,9 @@ pub(super) fn parse_refusal(status: u16, body: &[u8]) -> Reason {
     found.map_or(Reason::Mixed, |(reason, ..)| reason)
 }
 
-/// Waits until an etcd member has applied what it knows to be committed, as even a follower does
-/// before it looks for a lease. Returns whether it has in time, or `None` if it is silent.
+/// Waits until an etcd member has applied what it knows to be committed. It asks for a lease that
+/// does not exist, because even an etcd follower catches up before it looks for a lease. Returns
+/// whether the member caught up in time, or `None` if it is silent.
 pub(super) async fn await_applied(network: &Network, peer: MemberId) -> Option<bool> {
     let response =
         network.ask_etcd(peer, lease(LeaseId(0), false), PEER_CONNECT_TIMEOUT).await.ok()?;

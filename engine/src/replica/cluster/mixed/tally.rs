@@ -39,7 +39,7 @@ pub(super) enum Opinion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Majority {
     Own,
-    /// MT1.
+    /// These voters, which are a quorum, agree on this hash and differ from this member (MT1).
     Others(Vec<MemberId>, HashKv),
     Nobody,
 }
@@ -58,7 +58,8 @@ pub(super) struct Peer {
 struct Record {
     /// When it was last asked for a fresh hash.
     asked: Option<MonoTime>,
-    /// When its link began, as of its last fresh hash that could be compared.
+    /// When the peer's link began, as of its last fresh hash that could be compared. A new link
+    /// makes a new hash due.
     link: Option<MonoTime>,
     /// When any of its hashes could last be compared.
     compared: MonoTime,
@@ -68,7 +69,7 @@ struct Record {
     behind: Option<(i64, MonoTime)>,
 }
 
-/// The findings of this process.
+/// What the comparisons of this process have found about each peer.
 #[derive(Default)]
 pub(super) struct Tally(BTreeMap<MemberId, Record>);
 
@@ -88,8 +89,8 @@ impl Tally {
             && (record.link != Some(peer.since) || now.since(record.compared) >= interval)
     }
 
-    /// Takes the result of a fresh hash. A peer that stays at a lower revision counts as differing,
-    /// but only for the alert.
+    /// Records the result of a fresh hash. A peer that stays at a lower revision for too long
+    /// counts as differing, but only for the alert, not for a majority.
     pub(super) fn note_fresh(&mut self, peer: &Peer, opinion: Opinion, now: MonoTime) {
         let record = self.0.entry(peer.id).or_default();
         let behind = record.behind.take();
@@ -110,8 +111,8 @@ impl Tally {
         (record.link, record.compared) = (Some(peer.since), now);
     }
 
-    /// Takes the result of the hash that was kept at `revision`. A new difference makes a fresh one
-    /// due.
+    /// Records the result of comparing the hashes that were kept from the compaction at `revision`.
+    /// A new difference makes a fresh hash due.
     pub(super) fn note_kept(&mut self, id: MemberId, revision: i64, is_equal: bool, now: MonoTime) {
         let record = self.0.entry(id).or_default();
         match (is_equal, record.differs_at) {
@@ -136,7 +137,7 @@ impl Tally {
     }
 }
 
-/// Counts the opinions of one round.
+/// Finds which side a quorum is on, from the results of one round.
 pub(super) fn majority(
     members: &Members,
     own: MemberId,
@@ -179,7 +180,8 @@ mod tests {
         MonoTime(0) + Duration::from_secs(seconds)
     }
 
-    /// Member 1 counts. A peer beyond the voters is a learner.
+    /// Member 1 compares, and is outvoted only by a quorum of voters that agree with each other. A
+    /// peer beyond the voters is a learner.
     #[test]
     fn only_a_quorum_that_agrees_outvotes() {
         let (x, y) = (hash(1), hash(2));

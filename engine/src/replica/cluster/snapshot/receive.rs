@@ -87,7 +87,8 @@ impl Replica {
                 }
                 Err(ReceiveError::NoMemory) => {
                     drop(connection);
-                    // An open transfer would keep the leader from removing compacted history.
+                    // Close further transfers for a while. One that is left open would keep the
+                    // leader from removing compacted history.
                     let refuse = async {
                         loop {
                             network.next_offer().await;
@@ -211,7 +212,8 @@ impl Replica {
                         let mut chunk = Chunk::read(&data).map_err(ReceiveError::invalid)?;
                         chunk.share_values_with(&self.state.borrow().mvcc);
                         importer.feed_decoded(chunk).map_err(ReceiveError::invalid)?;
-                        // The next part may have arrived already.
+                        // Yield, because the next part may have arrived already, and the loop would
+                        // then never wait.
                         self.io.yield_foreground().await;
                     }
                     Section::Metadata => return Ok(data),
@@ -221,7 +223,8 @@ impl Replica {
         let metadata = match parts.await {
             Ok(metadata) => metadata,
             Err(error) => {
-                // If the leader has died, the others may need this member's vote now.
+                // Free the partial state in slices. If the leader has died, the others may need
+                // this member's vote now.
                 Remains::from(importer.discard()).free(&self.io, || ()).await;
                 return Err(error);
             }

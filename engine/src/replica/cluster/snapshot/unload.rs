@@ -51,7 +51,8 @@ pub(in crate::replica::cluster) async fn make_room(
 /// Frees the keys, and returns whether there were any. As for [`make_room`], the caller holds
 /// `Checkpointer::exclusive`.
 pub(in crate::replica::cluster) async fn unload(replica: &Replica) -> bool {
-    // A leader may be sending its state, and Raft drops the snapshot of the one before it.
+    // A leader never unloads: it may be sending its state, and Raft drops a snapshot from the
+    // previous leader anyway.
     if replica.state.borrow().mvcc.indexed_keys_count() == 0 || replica.view.get().is_leader {
         return false;
     }
@@ -69,7 +70,8 @@ pub(in crate::replica::cluster) async fn unload(replica: &Replica) -> bool {
     true
 }
 
-/// Stops the member if no snapshot will come. Its next start is under the amnesia rule.
+/// In memory mode, waits for a snapshot to bring the keys back, and stops the member if none will
+/// come. After its restart it does not vote until it has caught up.
 async fn await_snapshot(replica: Rc<Replica>) {
     let (Some(wal), mut timeouts) = (replica.wal(), 0) else { return };
     while timeouts < UNLOADED_TIMEOUTS_MAX && !replica.view.get().is_leader {
@@ -92,7 +94,8 @@ async fn reload_after_failure(replica: Rc<Replica>) {
         return;
     }
     match reload(&replica).await {
-        // The reception was canceled after it had offered its snapshot.
+        // A snapshot was installed meanwhile: its reception was canceled only after it had offered
+        // it.
         _ if replica.state.borrow().is_loaded() => {}
         Ok(state) => {
             let keyspace = &replica.config.cluster.keyspace;

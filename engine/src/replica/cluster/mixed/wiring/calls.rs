@@ -76,7 +76,8 @@ impl Replica {
         Some(Response::new(200, body.await))
     }
 
-    /// The follower passes its client's token on. etcd refuses one with the same status.
+    /// On the leader, serves a promotion that an etcd follower has passed on with its client's
+    /// token. A token without the root role is refused with the same status as in etcd.
     async fn serve_promotion(&self, id: &str, request: &Head) -> Option<Response> {
         let change = MemberChange::Promote(MemberId(id.parse().ok()?));
         self.view.get().is_leader.then_some(())?;
@@ -131,14 +132,16 @@ impl Replica {
         Err(requests::parse_refusal(status, &body).into())
     }
 
-    /// Whether a renewal must wait for `clear_checkpoint`.
+    /// Whether etcd's members may hold a checkpoint of this lease's remaining time, so that a
+    /// renewal must wait for `clear_checkpoint`.
     #[inline]
     pub(in crate::replica) fn may_have_checkpoint(&self, id: LeaseId) -> bool {
         let checkpoints = &self.cluster.mixed.lease_checkpoints;
         self.is_mixed() && checkpoints.must_clear(&self.state.borrow().leases, id, self.term())
     }
 
-    /// `None` if the leader has not committed it.
+    /// Commits the entry that clears the lease's checkpoint on etcd's members. `None` if it was not
+    /// committed.
     pub(in crate::replica) async fn clear_checkpoint(&self, id: LeaseId) -> Option<()> {
         let term = self.term();
         let submitted = self.submit_internal(Command::LeaseRenewed(id), Source::Leader);

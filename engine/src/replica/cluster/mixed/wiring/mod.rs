@@ -9,8 +9,8 @@
 //!   has met an etcd member.
 //! - MW2 `Command::Finish` is the only command that is proposed in Ringbolt's own format, and only
 //!   while every member runs Ringbolt.
-//! - MW3 Nothing relies on the amnesia rule or on a fence, because etcd has neither. A member that
-//!   has lost entries stops instead.
+//! - MW3 Nothing relies on a member catching up after a loss (the amnesia rule) or on a revision
+//!   fence, because etcd has neither. A member that has lost entries stops instead.
 
 mod calls;
 mod proposals;
@@ -120,6 +120,7 @@ impl Replica {
         Prover { proof, comparer, config: &self.config, record, round_ended: duty_due }
     }
 
+    /// If the cluster is mixed, admits etcd's members and starts the tasks of the mixed mode.
     /// Called before the first turn.
     pub(in crate::replica) fn begin_mixed(&self, core: &mut Core) {
         if !self.is_mixed() {
@@ -168,7 +169,7 @@ impl Replica {
         }
     }
 
-    /// Called after each entry or snapshot.
+    /// Leaves the mixed mode if `state` has just left it. Called after each entry or snapshot.
     #[inline]
     pub(in crate::replica) fn follow_mixed(&self, core: &mut Core, state: &State) {
         if !self.is_mixed() || state.is_mixed() {
@@ -183,12 +184,14 @@ impl Replica {
         tracing::info!("the move from etcd is finished; etcd can no longer be a member");
     }
 
-    /// What this member tells its Ringbolt peers: `None` unless the cluster is mixed.
+    /// Whether some member has linked to etcd, as this member tells its Ringbolt peers. `None`
+    /// unless the cluster is mixed.
     pub(in crate::replica) fn has_met_etcd(&self) -> Option<bool> {
         self.is_mixed().then(|| self.cluster.record.get().mixed.has_met_etcd)
     }
 
-    /// Some member has linked to etcd, which may count on what this one acknowledges from now on.
+    /// Records that some member has linked to etcd. From now on, etcd may count on what this member
+    /// acknowledges.
     pub(in crate::replica) fn on_etcd_met(&self) {
         if !self.is_mixed() {
             return;
@@ -200,7 +203,8 @@ impl Replica {
         }
     }
 
-    /// Takes an event of etcd's member `from`. `ahead` counts the bytes of this turn's entries.
+    /// Handles an event from the etcd member `from`. `ahead` counts the bytes of this turn's
+    /// entries.
     pub(in crate::replica) fn receive_from_etcd(
         &self,
         core: &mut Core,
@@ -242,8 +246,8 @@ impl Replica {
         self.cluster.record.end_for_loss(replace_member(cause, self.identity.member_id));
     }
 
-    /// Whether a message may go to its recipient. A leader whose `Finish` can never commit, because
-    /// members have gone back to etcd since, makes way for one of them.
+    /// Whether a message may be sent to its recipient. As a side effect, a leader steps down if its
+    /// `Finish` entry can never commit because members have gone back to etcd since.
     #[inline]
     pub(in crate::replica) fn may_send(&self, core: &mut Core, message: &Message) -> bool {
         if !self.is_mixed()
@@ -260,13 +264,15 @@ impl Replica {
                 core.node.step_down();
             }
         }
-        // Without pre-vote, a member that ignores heartbeats would depose the leader.
+        // Ask for no votes while ignoring heartbeats: without pre-vote, that would depose the
+        // leader.
         let is_futile =
             message.kind == MessageKind::Vote && self.cluster.mixed.reception.holds_off();
         !is_futile && may_talk_to_etcd(&self.cluster.record)
     }
 
-    /// Keeps a record of each etcd member, and forgets the links to those that have left.
+    /// The mixed mode's work at each tick: stores the commit index, clears a held alarm, keeps a
+    /// record of each etcd member, and forgets the links to those that have left.
     pub(in crate::replica) fn tick_mixed(&self) {
         if self.cluster.mixed.commit.tick(self.view.get().commit) {
             self.store_commit();
@@ -282,7 +288,8 @@ impl Replica {
         }
     }
 
-    /// Nothing waits for the write. A full disk keeps its last space for compactions.
+    /// Writes the commit index to the WAL if that is due, without waiting for the write. It is
+    /// skipped on a full disk, which keeps its last space for compactions.
     pub(in crate::replica) fn store_commit(&self) {
         let core = self.core.borrow();
         let (hard_state, persisted) = (core.node.hard_state(), core.node.status().persisted);
@@ -296,7 +303,8 @@ impl Replica {
         }
     }
 
-    /// MW2, on the leader.
+    /// On the leader, checks that every member is known to run Ringbolt before `Finish` is appended
+    /// (MW2).
     pub(in crate::replica) fn check_finish(&self) -> Result<(), Reason> {
         let missing = self.roster().unconfirmed();
         if missing.is_empty() || !self.is_mixed() || planted::is(Planted::NativeEntrySentToEtcd) {
@@ -307,8 +315,9 @@ impl Replica {
         Err(Reason::NotAllRingbolt)
     }
 
-    /// The leader lowers the version for a downgrade. A cluster that was converted as a whole has
-    /// no way back to keep, and finishes by itself.
+    /// The next command that the leader of a mixed cluster proposes by itself. It lowers the
+    /// cluster version for a downgrade. And it finishes the move if the cluster was converted as a
+    /// whole, because no etcd member then needs the way back.
     pub(in crate::replica) fn next_mixed_duty(&self) -> Option<Command> {
         let state = self.state.borrow();
         if let Some(target) = state.etcd_downgrade().filter(|it| *it != state.cluster_version) {
@@ -321,12 +330,14 @@ impl Replica {
     }
 }
 
-/// MW1.
+/// Whether the file `members` on disk records that etcd was met. No Raft message is exchanged with
+/// etcd before that (MW1).
 fn may_talk_to_etcd(record: &MemberRecord) -> bool {
     record.is_saved(|file| file.mixed.has_met_etcd)
 }
 
-/// MW3: etcd's heartbeat commits only what its recipient has acknowledged.
+/// Whether `message` proves that this member has lost entries (MW3). etcd's heartbeat commits only
+/// what its recipient has acknowledged, so its commit index must not be beyond this log.
 fn has_gone_back(core: &Core, own: MemberId, message: &Message) -> bool {
     message.kind == MessageKind::Heartbeat
         && message.to == own.0

@@ -16,7 +16,7 @@ use crate::store::memory_limit::{MemoryGuard, Shortage};
 use crate::types::MemberId;
 
 impl Replica {
-    /// Gives a proposal of this member the encoding that the cluster takes now.
+    /// Encodes a proposal of this member in etcd's format, if the cluster is mixed.
     ///
     /// # Errors
     /// The cluster is mixed, and etcd has no such command or must not get it.
@@ -42,11 +42,13 @@ impl Replica {
         Ok(())
     }
 
-    /// Queues what an etcd member proposes. Nothing tells it of a refusal, so its client times out.
+    /// Queues what an etcd member proposes. There is no way to tell it of a refusal, so its client
+    /// then times out.
     pub(super) fn receive_etcd_proposals(&self, core: &Core, from: MemberId, entries: Vec<Bytes>) {
         let queued = self.io.now();
         for entry in entries {
-            // One with an envelope began at a Ringbolt member, and cannot be forwarded as ours.
+            // An entry with an envelope began at a Ringbolt member. A follower drops it, because it
+            // cannot be forwarded as this member's own.
             let (envelope, encoded) = match Envelope::of(&entry) {
                 Some(_) if !core.node.is_leader() => continue,
                 Some(envelope) => (envelope, entry),

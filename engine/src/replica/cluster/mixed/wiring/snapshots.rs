@@ -24,11 +24,12 @@ use crate::store::mixed::{SPOOL_FILE, note_too_large, remove_spool};
 use crate::types::MemberId;
 
 impl Replica {
-    /// Responds only after the installation, because etcd would otherwise send it again.
+    /// Receives and installs a snapshot from etcd. Responds only after the installation, because
+    /// etcd would otherwise send it again.
     pub(super) async fn serve_etcd_snapshot(&self, request: &Head, http: &mut Http) -> Response {
         let peer = MemberId(request.id("X-Server-From").unwrap_or(0));
         if !may_talk_to_etcd(&self.cluster.record) || !self.cluster.mixed.reception.begin() {
-            // The rest of the database would otherwise be read and dropped.
+            // Close the connection, or the rest of the database would be read only to be dropped.
             http.shutdown();
             return Response::new(503, "this member cannot take a snapshot now");
         }
@@ -80,7 +81,8 @@ impl Replica {
             .map_err(|failure| Failure::Passing(failure.to_string()))
     }
 
-    /// Holds off if that is due, and returns the text for both logs.
+    /// Handles a failed reception: begins to hold off if another attempt would fail too. Returns
+    /// the text that both members log.
     pub(super) fn fail_reception(&self, failure: Failure) -> String {
         let (text, hold) = self.cluster.mixed.reception.fail(failure, &self.config.directory);
         let Some(hold) = hold else { return text };
@@ -107,7 +109,8 @@ impl Replica {
             let file = DatabaseFile::new(&state, v2_store::storage_version(&state));
             (state.is_mixed().then_some(file).ok_or("the move is finished")?, message)
         };
-        // etcd gives up on a body that stalls, so the file is measured first.
+        // Measure the file's size before the upload begins, because etcd gives up on a body that
+        // stalls.
         let size = loop {
             self.pace(&mut slice, term, &pin).await?;
             if let Some(size) = file.measure_step(&self.state.borrow().mvcc) {
