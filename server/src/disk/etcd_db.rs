@@ -103,7 +103,8 @@ impl EtcdFile {
 
     fn check_memory(&self) -> io::Result<()> {
         let Some(total) = self.memory_bytes else { return Ok(()) };
-        // Where a server raises NOSPACE, so that whatever it has stored can be restored.
+        // This is the threshold at which a server raises NOSPACE, so whatever a server has stored
+        // can also be restored.
         if !MemoryLimit::new(total, 0, process::anonymous_memory_bytes).is_process_full() {
             return Ok(());
         }

@@ -8,11 +8,11 @@
 //! server deletes, truncates or overwrites stored data, each with its proof that the data is
 //! obsolete or held elsewhere. If you add such a place, add it to the list
 //! (`docs/decisions/recovery.md`).
-//! - `disk/data_dir/teardown.rs`, from `disk/convert/undo.rs`: the files of the store and its
-//!   separate WALs; no folder that holds files. Proof: etcd's files load, and the log has no new
-//!   write; or `--accept-loss`.
-//! - `disk/data_dir/handback.rs`: the files of the store and its separate WAL. Proof: etcd's new
-//!   files are durable, and were read back with the same state, term, vote and entries.
+//! - `disk/data_dir/teardown.rs`, from `disk/convert/undo.rs`: the files of the store, but no
+//!   folder that holds files. A store with a separate WAL is set aside instead. Proof: etcd's files
+//!   load, and the log has no new write; or `--accept-loss`.
+//! - `disk/data_dir/handback.rs`, `discard`: an unfinished `member.to-etcd/`. Proof: it is only a
+//!   copy of the store. A finished hand-back sets the store aside, and does not delete it.
 //! - `teardown::remove_leftovers`: the files in `member.partial/`, or of a layout 5 store marked
 //!   `unfinished`. Proof: that store never started, or an undo has given it up; its marker is
 //!   locked.

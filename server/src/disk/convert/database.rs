@@ -21,8 +21,9 @@ use crate::disk::data_dir::etcd;
 use crate::disk::etcd_db::EtcdFile;
 use crate::process::fatal::{io_error_text, quoted};
 
-/// Checks that the database in `member_dir` is meant to be served alone. The flag may be a
-/// leftover, and an unmounted disk or a peer may have later writes.
+/// Checks that the operator means to serve the database in `member_dir` without its WAL.
+/// `--force-new-cluster` alone does not show that: it may be left over from an earlier start, while
+/// an unmounted disk or a peer has later writes.
 ///
 /// # Errors
 /// The operator has neither put a snapshot there nor accepted the loss.

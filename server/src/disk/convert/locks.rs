@@ -36,7 +36,8 @@ pub fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_forced: bool) -> Resul
     let member_dir = teardown::withheld_folder(data_dir).unwrap_or(data_dir.join(MEMBER));
     let has_inner = Listing::of(&member_dir.join(WAL))?.has_etcd_wal();
     let outer = wal_dir.filter(|wal| etcd::below_member(data_dir, wal).is_none());
-    // The WAL of a store that an interrupted undo has given up says nothing about etcd's.
+    // If the separate WAL belongs to a store that an interrupted undo has given up, it does not
+    // show that `member/` was swapped, so etcd's segments beside it are still valid.
     let given_up = Listing::of(&data_dir.join(PARTIAL).join(KEYSPACES).join(DEFAULT_NAME))?;
     let is_undone = given_up.has(WAL_RECORD) && teardown::own_wal(&given_up, outer)?.is_some();
     let wal = match outer.map(|outer| is_outdated(data_dir, outer)).transpose()?.flatten() {
@@ -66,8 +67,9 @@ pub fn locate(data_dir: &Path, wal_dir: Option<&Path>, is_forced: bool) -> Resul
     locate_in(data_dir, member_dir, wal_dir, wal)
 }
 
-/// If `wal_dir` holds the WAL of a store that Ringbolt has served from `data_dir`, then `member/`
-/// was swapped since. Returns whether all segments of etcd there are from before that store.
+/// Whether etcd's segments in `wal_dir` are stale. If `wal_dir` also holds the WAL of a store that
+/// Ringbolt has served from `data_dir`, then `member/` was swapped since, and the segments are
+/// stale if all are older than that store. `None` if there is no such WAL.
 fn is_outdated(data_dir: &Path, wal_dir: &Path) -> Result<Option<bool>, String> {
     let directory = keyspace::directory(data_dir, DEFAULT_NAME);
     let ours = WalFacts::read(&wal_dir.join(DEFAULT_NAME), &directory)?;
@@ -153,7 +155,7 @@ pub fn lock(source: &Source) -> Result<Locks, String> {
         let all = all.map(|(file, path)| file.map_err(|error| (error, path)));
         match all.collect::<Result<Vec<File>, _>>() {
             Ok(files) => return Ok(Locks { _files: files }),
-            // A running etcd deletes old segments.
+            // Retry on `NotFound` too, because a running etcd deletes old segments.
             Err((error, _))
                 if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::NotFound)
                     && Instant::now() < until =>
@@ -165,7 +167,7 @@ pub fn lock(source: &Source) -> Result<Locks, String> {
     }
 }
 
-/// The size of the bbolt file, if it is locked.
+/// The size of the bbolt file if another process holds its lock, and otherwise `None`.
 pub fn locked_database_bytes(source: &Source) -> Option<u64> {
     let path = source.member_dir.join(DB);
     lock_db(&path).err().filter(|error| error.kind() == ErrorKind::WouldBlock)?;

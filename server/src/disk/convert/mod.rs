@@ -143,7 +143,8 @@ impl Conversion {
     /// As `check`; or etcd is running here, or the WAL directories do not fit.
     pub fn begin(config: &Config) -> Result<Conversion, String> {
         let data_dir = &config.data_dir;
-        // Another conversion takes etcd's files away, so an error counts only if they are etcd's.
+        // Check the directory's state before reporting an error of this step: a concurrent
+        // conversion may have moved etcd's files away, and that is then the real cause.
         let locked = check(config).and_then(|source| locks::lock(&source));
         let found = data_dir::identify(data_dir, &[], &mut Vec::new());
         if found? != DirectoryState::Etcd {
@@ -197,8 +198,9 @@ impl Conversion {
         Ok(())
     }
 
-    /// Checks what runs on the other members. Returns the dialect if etcd does. A forced start asks
-    /// them after the conversion, where it can record a refusal.
+    /// Checks what runs on the other members. If etcd does, returns the `Dialect` of its release.
+    /// With `--force-new-cluster` the peers are asked only after the conversion, when there is a
+    /// store in which to record a refusal.
     fn ask_peers(
         &self,
         config: &Config,
@@ -261,7 +263,7 @@ fn commit(
     })
 }
 
-/// What the operator may not expect of these settings.
+/// Warnings about settings whose effect may surprise the operator.
 fn setting_warnings(config: &Config) -> Vec<String> {
     let mut warnings = Vec::new();
     for keyspace in &config.keyspaces[1..] {
@@ -299,7 +301,8 @@ fn summary(loaded: &Loaded) -> Fields {
 fn kept_fields(config: &Config, record: &Converted, is_beside_etcd: bool) -> Fields {
     let kept = quoted(&kept::find(&config.data_dir, &record.kept));
     let outer = wal_dir::root(config).filter(|_| record.wal == WalPlace::Configured);
-    // Once etcd has the directory back, the segments there are its only log.
+    // The command first tests that the store is still Ringbolt's. Once etcd has the directory back,
+    // the segments in `--wal-dir` are its only log, and must not be deleted.
     let marker = quoted(&data_dir::marker_path(&config.data_dir));
     let both = outer.map(|wal| format!("test -f {marker} && rm -r {kept} {}/*-*.wal", quoted(wal)));
     let delete = ("delete-with", both.unwrap_or_else(|| format!("rm -r {kept}")).into());

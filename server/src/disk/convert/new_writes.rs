@@ -25,7 +25,8 @@ struct Outline {
     members: Vec<(MemberId, Vec<String>, bool)>,
 }
 
-/// Identifies a state on any member, whichever entries without effect it has applied.
+/// Identifies the contents of a state. It is equal on members that differ only in entries that
+/// changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fingerprint {
     outline: Outline,
@@ -66,7 +67,7 @@ impl Outline {
 }
 
 impl Fingerprint {
-    /// Reads all live keys of `state`.
+    /// Computes the fingerprint, which reads all live keys of `state`.
     #[must_use]
     pub fn of(state: &State) -> Fingerprint {
         let (outline, mut digest) = (Outline::of(state), Context::new(&SHA256));
@@ -95,14 +96,16 @@ impl Fingerprint {
     }
 }
 
-/// Applies all `entries` to `state`, committed or not: another member may have committed them.
+/// Applies all `entries` to `state`, and returns the new writes among them, if any. Uncommitted
+/// entries count too, because another member may have committed them.
 ///
 /// # Errors
 /// An entry cannot be decoded.
 pub fn replay(state: &mut State, entries: &[Entry]) -> Result<Option<NewWrites>, String> {
     let mut found: Option<NewWrites> = None;
     for entry in entries {
-        // An entry from etcd's log has an envelope only for its user, and names no origin.
+        // An entry is Ringbolt's if its envelope (the command's header) names the proposing member.
+        // One from etcd's log has an envelope only to carry its user.
         let is_own = Envelope::of(&entry.data).is_some_and(|it| it.origin != MemberId::default());
         let before = is_own.then(|| Outline::of(state));
         apply(state, entry)?;
@@ -115,7 +118,8 @@ pub fn replay(state: &mut State, entries: &[Entry]) -> Result<Option<NewWrites>,
     Ok(found)
 }
 
-/// Applies all `entries` to `state`, and returns whether it was `wanted` at some point.
+/// Applies all `entries` to `state`, and returns whether the state had the fingerprint `wanted` at
+/// some point.
 ///
 /// # Errors
 /// An entry cannot be decoded.

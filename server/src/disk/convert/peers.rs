@@ -64,18 +64,21 @@ struct Answer {
     verdict: Verdict,
 }
 
-/// Checks that no member except `own` runs etcd, or, if this one `starts_mixed`, only releases that
-/// can be in one cluster with it. Returns the dialect of one that does.
+/// Checks that no member except `own` runs etcd. If this member `starts_mixed` (able to share a
+/// cluster with etcd), peers may run the etcd releases that allow this, and the dialect of one of
+/// them is returned.
 ///
 /// # Errors
-/// Another etcd runs on one of them, or may; or a proxy would keep Ringbolt members apart.
+/// An etcd that is not allowed runs on a peer, or may run there; or an HTTP proxy would keep
+/// Ringbolt members from connecting.
 pub fn check_etcd(
     members: &Members,
     own: MemberId,
     tls: &Tls,
     starts_mixed: bool,
 ) -> Result<Option<Dialect>, String> {
-    // Beside a silent etcd the cluster may have no quorum until this member is back.
+    // Ask only once at first, and retry only if that is not enough to go ahead: with one etcd
+    // silent, the cluster may have no quorum until this member is back.
     let mut answers = survey(members, own, Some(tls), 1);
     if decide(&answers, starts_mixed).is_err() {
         answers = survey(members, own, Some(tls), PEER_ATTEMPTS_MAX - 1);
@@ -93,7 +96,8 @@ pub fn check_etcd(
         }
     }
     let dialect = decide(&answers, starts_mixed)?;
-    // The only Ringbolt member needs no link of its own protocol. One that is down may be another.
+    // Ringbolt's own peer protocol cannot pass an HTTP proxy. That matters only if there is a
+    // second Ringbolt member, and a peer that is down may be one.
     let others =
         answers.iter().filter(|it| !matches!(it.verdict, Verdict::Etcd(_) | Verdict::Silent));
     let others = Vec::from_iter(others.map(|answer| answer.member));
@@ -103,7 +107,8 @@ pub fn check_etcd(
     Ok(dialect)
 }
 
-/// Checks that each of the members `ids`, on which no etcd runs, can be reached without HTTP.
+/// Checks that none of the members `ids`, on which no etcd runs, is reachable only through an HTTP
+/// proxy.
 fn refuse_proxy(members: &Members, ids: &[MemberId], tls: &Tls) -> Result<(), String> {
     let is_proxied = |url: &String| {
         let send = |url| exchange(&url, Some(tls), &query_bytes(), STATUS_BYTES as u64).ok();
@@ -111,7 +116,8 @@ fn refuse_proxy(members: &Members, ids: &[MemberId], tls: &Tls) -> Result<(), St
     };
     let all_urls = Vec::from_iter(ids.iter().map(|id| members.peer_urls_of(*id)));
     let proxied = at_once(&all_urls, |urls| urls.first().filter(|_| urls.iter().all(is_proxied)));
-    // The directory may be a copy, whose etcd still runs at this member's URL.
+    // An HTTP answer from etcd is no proxy: the directory may be a copy, whose original etcd still
+    // runs at this member's URL.
     let is_etcd = |url: &str| matches!(judge(url, Some(tls), 1), Verdict::Etcd(_));
     match proxied.into_iter().flatten().find(|url| !is_etcd(url)) {
         Some(url) => {
@@ -140,7 +146,8 @@ fn decide(answers: &[Answer], starts_mixed: bool) -> Result<Option<Dialect>, Str
         let refused = |cause| format!("cannot convert beside {peer}: {cause}");
         dialect = Some(Dialect::of_release(version).map_err(refused)?);
     }
-    // One paused etcd must not block the move. Its release is checked when it links.
+    // If another etcd answers, one silent member is tolerated, so that a paused etcd does not block
+    // the move. Its release is checked when it connects.
     let silent = answers.iter().find(|answer| answer.verdict == Verdict::Silent);
     let excused = silent.filter(|_| !running.is_empty()).map(|answer| answer.member);
     let unknown = answers.iter().filter_map(|Answer { member, peer, verdict }| match verdict {
@@ -186,7 +193,8 @@ pub fn refuse_running_ringbolt(
     ))
 }
 
-/// The least and the greatest number of voters except `own` on which a server runs.
+/// How many voters except `own` have a running server, from those that certainly have to those that
+/// may have.
 pub fn running_voters(members: &Members, own: MemberId) -> RangeInclusive<usize> {
     let answers = survey(members, own, None, 1);
     let count = |runs: fn(&Verdict) -> bool| {
@@ -300,7 +308,8 @@ fn exchange(url: &Url, tls: Option<&Tls>, request: &[u8], size: u64) -> Result<V
     response.map_err(|error| failure(&error, session.protocol_version().is_some()))
 }
 
-/// Fails every handshake, but tells a TLS server from a proxy with nothing behind it.
+/// A TLS configuration that trusts no CA. Every handshake fails with it, but the way it fails tells
+/// a TLS server from a proxy with nothing behind it.
 fn without_trust() -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(provider().into());
     let builder = builder.with_safe_default_protocol_versions().expect("a version has a suite");
@@ -316,7 +325,8 @@ fn send(socket: &mut (impl Read + Write), request: &[u8], size: u64) -> io::Resu
     Ok(response)
 }
 
-/// `has_spoken` says that the other side has taken part in a TLS handshake.
+/// What an I/O error says about the peer. `has_spoken` is true if the peer has taken part in a TLS
+/// handshake.
 fn failure(error: &io::Error, has_spoken: bool) -> Verdict {
     if let Some(error) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
         return Verdict::Unknown(describe(error));

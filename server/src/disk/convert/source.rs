@@ -24,8 +24,8 @@ use crate::disk::data_dir::etcd::WalPlace;
 use crate::disk::etcd_db::EtcdFile;
 use crate::process::fatal::io_error_text;
 
-/// The cost of the passwords that etcd 3.4 has logged in clear text: etcd's default. It ignores
-/// `--bcrypt-cost`, so that every member computes the same hash.
+/// The bcrypt cost for the passwords that etcd 3.4 has logged in clear text. It is etcd's default,
+/// whatever `--bcrypt-cost` says, so that every member computes the same hash.
 const BCRYPT_COST: u32 = 10;
 
 /// Where an etcd member has its files.
@@ -37,7 +37,8 @@ pub struct Source {
     pub wal_dir: PathBuf,
     /// How that directory was chosen.
     pub wal: WalPlace,
-    /// etcd's `--max-learners`. It logs the addition of one more, and then skips it.
+    /// etcd's `--max-learners`. The replay needs it, because etcd logs the addition of a learner
+    /// beyond the limit, and then skips that entry.
     pub max_learners: usize,
 }
 
@@ -54,8 +55,8 @@ pub struct Loaded {
 }
 
 impl Source {
-    /// The member's ids, the newest member list that it knows to be committed, and whether it
-    /// starts mixed. Reads the whole log, but none of the keys.
+    /// The member's ids, the newest member list that it knows to be committed, and whether it can
+    /// start in a mixed cluster with etcd. Reads the whole log, but none of the keys.
     ///
     /// # Errors
     /// As [`Source::load`].
@@ -126,7 +127,8 @@ impl Source {
             self.with_files(|files, _| Ok(Log::read(files, &mut |_| ())?.raise_term(used)))?;
         let append = || {
             let file = fs::OpenOptions::new().write(true).open(&path)?;
-            // What a torn write has left there must not come to follow an intact record.
+            // Cut off the remains of a torn write first, so that they cannot end up behind the new
+            // record.
             file.set_len(offset)?;
             file.sync_all()?;
             file.write_all_at(&bytes, offset)?;
@@ -154,8 +156,8 @@ impl Source {
     }
 }
 
-/// A file that records the first I/O error, with its advice. The readers would report that error as
-/// damage, and advise to give the files up.
+/// A file that records its first I/O error, so that this error and its advice can be reported. The
+/// engine's readers would report it as damage, and advise giving the files up.
 struct Watched<'a> {
     file: EtcdFile,
     path: PathBuf,
@@ -181,7 +183,7 @@ impl ReadAt for Watched<'_> {
 
 fn record(failure: &OnceCell<String>, path: &Path, error: &io::Error) {
     let text = match error.kind() {
-        // A missing or short file is damage.
+        // A missing or short file really is damage, so the reader's own error stands.
         ErrorKind::NotFound | ErrorKind::UnexpectedEof => return,
         ErrorKind::OutOfMemory => at(path, &error_text(error)),
         _ => io_error_text(path, error),
@@ -215,7 +217,8 @@ fn at(path: &Path, problem: &str) -> String {
     format!("{}: {problem}", path.display())
 }
 
-/// The error for a database. The advice in `problem` is for a single file.
+/// The error for an unusable database. The advice in `problem` considers only that file, so the
+/// advice for a cluster member is appended.
 fn unusable(path: &Path, problem: &str) -> String {
     format!("{}. {}", at(path, problem), advice_for_cluster())
 }

@@ -40,14 +40,15 @@ use crate::disk::data_dir::{kept, verdict};
 /// Gets the name of a step, and its finished and its total bytes.
 pub type Report<'a> = dyn FnMut(&'static str, u64, u64) + 'a;
 
-/// How etcd is going to start, which decides on the entries that are not known to be committed.
+/// How etcd is going to be started. This decides what happens to the log entries that are not known
+/// to be committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intent {
     /// As `Rejoin`, unless those entries may be acknowledged writes that no cluster will commit.
     Unstated,
-    /// In its cluster, whose leader decides.
+    /// etcd rejoins its cluster, whose leader decides whether they are committed.
     Rejoin,
-    /// As the only member of a new cluster, which has them all.
+    /// etcd becomes the only member of a new cluster, and they are all applied.
     Force,
 }
 
@@ -81,7 +82,8 @@ pub struct Returned {
     pub store: Vec<PathBuf>,
 }
 
-/// What must be equal in the store and in etcd's files, apart from the entries above the state.
+/// What must be equal in the store and in etcd's new files. The unapplied entries are compared
+/// separately.
 #[derive(Debug, PartialEq, Eq)]
 struct Summary {
     identity: Identity,
@@ -143,7 +145,7 @@ pub fn run(
     // Only one of the two states is in memory at a time.
     drop((store, log));
     verify(&handback, mixed, &summary, &tail, report).map_err(|cause| {
-        // The rest of the text is advice for a conversion.
+        // Drop the rest of the text, which is advice for a conversion and does not apply here.
         let cause = cause.split("; ").next().unwrap_or_default();
         format!(
             "the check of the files written for etcd has failed: {cause}. Nothing was changed. If \
@@ -185,7 +187,8 @@ fn take_pending(
     Ok(tail)
 }
 
-/// etcd's `--force-new-cluster` would drop `tail`, and is the likely next step without a quorum.
+/// Refuses if the uncommitted `tail` has writes and no quorum runs that could commit them. The
+/// operator's likely next step would be etcd's `--force-new-cluster`, which drops them.
 fn check_pending(store: &OfflineStore, tail: &[Entry]) -> Result<(), String> {
     let (own, members) = (store.identity.member_id, &store.state.members);
     let commands = tail.iter().filter_map(|entry| LogEntry::decode(entry.data.clone()).ok());
@@ -205,7 +208,8 @@ fn check_pending(store: &OfflineStore, tail: &[Entry]) -> Result<(), String> {
     ))
 }
 
-/// For a directory that is etcd's already.
+/// Checks `--force-new-cluster` on a directory that is etcd's already. Nothing can be forced there,
+/// so this fails unless the cluster has a single member.
 fn check_forced(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), String> {
     let (_, members, _) = locks::locate(data_dir, wal_dir, false)?.members()?;
     if members.len() == 1 {
@@ -216,10 +220,12 @@ fn check_forced(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), String> {
     Err(text.into())
 }
 
-/// Applies `tail` and removes all other members, so that no log can contradict it.
+/// Applies the uncommitted `tail`, and removes all other members so that none of their logs can
+/// contradict it.
 fn force(data_dir: &Path, store: &mut OfflineStore, tail: Vec<Entry>) -> Result<(), String> {
     let (own, state) = (store.identity.member_id, &mut store.state);
-    // This command authenticates no server, so only the operator can tell that one is a stranger.
+    // This command cannot authenticate servers, so only the operator can tell that one at a peer
+    // URL belongs to another cluster. They say so by creating this file.
     let lost = keyspaces_path(data_dir).join(DEFAULT_NAME).join("members.lost");
     if !lost.exists() && *peers::running_voters(&state.members, own).end() > 0 {
         return Err(format!(
@@ -273,7 +279,8 @@ fn may_be_finished(index: RaftIndex) -> String {
     )
 }
 
-/// Checks what the file `members` of the keyspace `default` says.
+/// Checks that the member is still in a mixed cluster, by the `record` from the file `members` of
+/// the keyspace `default`.
 fn check_record(default: &Listing, record: Option<MixedRecord>) -> Result<MixedRecord, String> {
     match record {
         None => Err(format!(
@@ -316,7 +323,8 @@ fn find_wal_root(
         }
         return Ok(None);
     };
-    // The segments in another directory may be those of another member.
+    // Accept only this member's own WAL directory: the segments in any other may belong to another
+    // member.
     let is_own = match own {
         Some(own) => own == resolve_path(&given.join(DEFAULT_NAME)),
         None => data_dir::is_unstarted(data_dir),
@@ -436,7 +444,8 @@ fn verify(
     };
     let loaded = super::load(&source, &mut |done, all| report("checking etcd's files", done, all))?;
     let NewStore { identity, mut state, hard_state, entries } = loaded.store;
-    // A member without peers is not loaded as mixed, and would hash as etcd does not.
+    // A member without peers is not loaded in mixed mode. Switch to it, or the hash would not be
+    // computed in etcd's way, as the store's was.
     state.begin_mixed();
     let found = Summary::of(identity, &state, hard_state);
     if found != *expected {

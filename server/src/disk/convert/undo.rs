@@ -26,7 +26,7 @@ use crate::disk::data_dir::{
 const WAY_BACK: &str = "To keep them, start Ringbolt, run etcdctl snapshot save, and make etcd's \
                         directories with etcdutl snapshot restore. To discard them, add \
                         --accept-loss";
-/// The way to etcd that is always open.
+/// The advice for going back to etcd by a snapshot, which always works.
 pub(super) const BY_SNAPSHOT: &str =
     "run etcdctl snapshot save, and make etcd's directories with etcdutl snapshot restore";
 
@@ -62,7 +62,7 @@ pub enum Outcome {
 /// What the log and the checkpoint of the default keyspace hold.
 struct StoreContents {
     identity: Identity,
-    /// The state of the checkpoint, unless that is known to be the conversion's.
+    /// The state of the checkpoint. `None` if it is known to be the one that the conversion wrote.
     base: Option<Fingerprint>,
     new_writes: Option<NewWrites>,
     end: Fingerprint,
@@ -102,7 +102,7 @@ pub fn undo(
         ));
     }
     let store = has_store.then(|| Teardown::lock(data_dir)).transpose()?;
-    // A server may have changed the file before it gave up the lock.
+    // Check again under the lock, because a server may have changed the file before it exited.
     let mixed = read_mixed(&default)?;
     refuse_if_met(mixed)?;
     let recorded = default.record(WAL_RECORD)?.and_then(|it| Some(it.path.parent()?.to_owned()));
@@ -119,7 +119,8 @@ pub fn undo(
         source.max_learners = mixed.max_learners as usize;
     }
     let (identity, members, was_mixed) = source.members()?;
-    // Layout 5, which has a file in the place of `member/`, has no mixed mode.
+    // A store of layout 5, recognized by a plain file in place of `member/`, has no mixed mode and
+    // so needs no record of it.
     if was_mixed && mixed.is_none() && !data_dir.join(MEMBER).is_file() {
         return Err(format!(
             "{} is missing or damaged, so it is unknown whether this member has run beside etcd, \
@@ -138,8 +139,9 @@ pub fn undo(
     .map(|folders| (outcome, folders))
 }
 
-/// Removes the store, or sets it aside and returns its folders if it has a separate WAL. That may
-/// be a copy from the last run, and the current WAL cannot be read without the store.
+/// Removes the store. If it has a separate WAL, sets it aside instead and returns its folders: the
+/// WAL that was checked may be an outdated copy, and the current one could not be read without the
+/// store.
 fn give_up(
     store: Teardown,
     data_dir: &Path,
@@ -158,8 +160,8 @@ pub(super) fn read_mixed(keyspace: &Listing) -> Result<Option<MixedRecord>, Stri
     offline::run(|io| async move { Ok(OfflineStore::read_mixed(&io, &directory).await) })
 }
 
-/// The record of a copy leads to the original's `--wal-dir`, where an undo would raise the term in
-/// etcd's log, and then let etcd write to it.
+/// Refuses if this directory is a copy whose record leads to the original's `--wal-dir`. The undo
+/// would raise the term in the original's etcd log there, and then let etcd write to it.
 fn check_not_originals(default: &Listing, wal_root: Option<&Path>) -> Result<(), String> {
     let Some(root) = wal_root.filter(|_| default.has(WAL_RECORD)) else { return Ok(()) };
     let pair = Pair::read(&default.path, Some(&root.join(DEFAULT_NAME)))?;
@@ -169,7 +171,7 @@ fn check_not_originals(default: &Listing, wal_root: Option<&Path>) -> Result<(),
     }
 }
 
-/// CV7.
+/// Refuses the undo once the cluster has run with etcd and Ringbolt members together (CV7).
 fn refuse_if_met(mixed: Option<MixedRecord>) -> Result<(), String> {
     match mixed.filter(|mixed| mixed.has_met_etcd) {
         None => Ok(()),
@@ -194,7 +196,7 @@ fn permit(
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Outcome, String> {
     if request.accept_loss {
-        // Ringbolt's store must not go unless etcd's is intact.
+        // Load etcd's files even so: Ringbolt's store must not be discarded unless they are intact.
         return super::load(source, progress).map(|_| Outcome::Discarded);
     }
     let other = other_keyspace_with_data(request.data_dir, wal_root).map_err(unreadable)?;
@@ -235,7 +237,8 @@ fn unreadable(cause: String) -> String {
     )
 }
 
-/// Under `--accept-loss` the store may be unreadable, so this is the highest term that is left.
+/// The highest Raft term that can still be read from the keyspace's files. Under `--accept-loss`
+/// some of them may be unreadable.
 fn read_term(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Term, String> {
     let directory = keyspace.path.clone();
     let paths = offline::find(&directory, wal_root, Command::Save).ok().map(|found| found.paths);
@@ -281,7 +284,8 @@ pub(super) fn other_keyspace_with_data(
 fn read_history(default: &Listing, wal_root: Option<&Path>) -> Result<StoreContents, String> {
     let store = read(default, wal_root)?.ok_or("the files of the keyspace default are missing")?;
     let OfflineStore { identity, mut state, entries, .. } = store;
-    // The first entry of a Ringbolt leader seeds the hash, unless the cluster is mixed.
+    // The rolling hash gets its start value with the first entry of a Ringbolt leader, so a
+    // checkpoint without one is still the conversion's. In a mixed cluster the hash does not tell.
     let may_be_later = state.is_mixed() || state.rolling_hash() != RollingHash::UNSEEDED;
     let base = may_be_later.then(|| Fingerprint::of(&state));
     let new_writes = new_writes::replay(&mut state, &entries)?;
@@ -289,8 +293,9 @@ fn read_history(default: &Listing, wal_root: Option<&Path>) -> Result<StoreConte
     Ok(StoreContents { identity, base, new_writes, end, has_peers })
 }
 
-/// Reads etcd's files, and checks that `history` has nothing that they, or those of another member,
-/// lack. Only one of the two stores is in memory at a time.
+/// Reads etcd's files, and checks that the store (`history`) has no write that they lack, unless
+/// `--state-hash` shows that it came from another member's etcd. Only one of the two stores is in
+/// memory at a time.
 fn verify(
     request: &Request<'_>,
     history: &StoreContents,

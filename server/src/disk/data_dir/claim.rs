@@ -25,7 +25,8 @@ use crate::process::fatal::{Kind, Refusal, next_step};
 
 /// A data directory whose store, if it has one, this process has locked until it exits.
 pub struct DirectoryClaim {
-    /// The device and inode of each locked marker. A migration changes its path.
+    /// The device and inode of each marker file that is locked. A path would not do, because a
+    /// migration moves the marker.
     locked: Vec<(u64, u64)>,
     /// Whether the directory had a store when this start first looked at it.
     had_store: bool,
@@ -70,7 +71,8 @@ impl DirectoryClaim {
         match process::check_writable(&touched) {
             // An existing store can start on a full disk, because it has reserved space.
             Err(error) if found == DirectoryState::Member && is_disk_full(&error) => {}
-            // An interrupted start has left its guard.
+            // An interrupted start has left the folder of this name that keeps etcd out
+            // (`etcd::GUARD`).
             Err(_) if touched.is_dir() => {}
             tried => tried.map_err(|error| failed("open", &touched, &error))?,
         }
@@ -90,7 +92,8 @@ impl DirectoryClaim {
         // Another process may have changed the directories before it gave up the lock.
         self.lock_markers(data_dir).map_err(unusable)?;
         let found = identify(data_dir, &[], &mut Vec::new())?;
-        // A store that has gone meanwhile is probably being restored, so none is founded for it.
+        // If the store has vanished since `begin`, it is probably being restored, so do not found
+        // an empty one in its place.
         if found == DirectoryState::Etcd || (self.had_store && found == DirectoryState::Empty) {
             return Err(unusable(changed(data_dir)));
         }
@@ -99,7 +102,8 @@ impl DirectoryClaim {
         files::sync_inherited(in_use.iter().chain([data_dir]).map(|path| path.as_path()));
         self.prepare_member(config).map_err(unusable)?;
         let arrival = Arrival::of(config, found);
-        // A store that is founded here may be an accident, which the operator is about to delete.
+        // Do not move leftover folders into a newly founded store. It may be an accident, and the
+        // operator would delete them along with it.
         if found == DirectoryState::Member || arrival == Arrival::Replaces {
             kept::move_in(data_dir, &in_use).into_iter().for_each(log_move);
         }
@@ -140,7 +144,8 @@ impl DirectoryClaim {
         files::sync_directory(&member)
     }
 
-    /// Locks the markers that exist. The one of layouts 1 to 5 comes first, because it may move.
+    /// Locks the markers that exist. The one directly in the data directory (layouts 1 to 5) comes
+    /// first, because a migration may move it into `member/` meanwhile.
     fn lock_markers(&mut self, data_dir: &Path) -> Result<(), String> {
         let outer = Some(data_dir.join(MARKER)).filter(|_| !marker::is_unfinished(data_dir));
         for path in outer.into_iter().chain([data_dir.join(MEMBER).join(MARKER)]) {

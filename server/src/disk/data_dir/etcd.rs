@@ -13,8 +13,8 @@
 //! directory by writing a file of that name. An atomic exchange of the two names would need no
 //! guard, but not every file system supports it.
 //!
-//! No marker stays outside `member/`, so deleting that folder leaves a directory that `etcdutl`
-//! restores into. The new WAL is written inside the store, and the first start moves it to
+//! No marker stays outside `member/`, so deleting that folder leaves a directory that `etcdutl` can
+//! restore into. A conversion writes the new WAL inside the store, and the first start moves it to
 //! `--wal-dir`.
 
 use std::fs;
@@ -44,7 +44,7 @@ pub(super) const CONVERTED: &str = "converted";
 pub(super) const NEXT_NOTICE: &str = "member.next";
 const NOTICE_START: &str = "Ringbolt has converted this data directory.";
 
-/// Where the WAL of etcd was that a conversion read.
+/// Where a conversion found etcd's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalPlace {
     /// Where the server's `--wal-dir` says.
@@ -78,7 +78,8 @@ impl Converted {
         Converted { kept: kept::next_etcd(data_dir), wal }
     }
 
-    /// The record of the store in `data_dir`. One without a record goes back to the newest folder.
+    /// The conversion record of the store in `data_dir`. A store without one is taken to come from
+    /// the newest kept folder of etcd.
     ///
     /// # Errors
     /// As `read`.
@@ -177,7 +178,7 @@ pub fn has_been_here(data_dir: &Path) -> bool {
 #[must_use]
 pub fn below_member<'a>(data_dir: &Path, path: &'a Path) -> Option<&'a Path> {
     let kept = kept::list(data_dir, kept::is_etcd_name);
-    // A flag may still name the place beside `member/` that a kept folder has left.
+    // A flag may still name a kept folder's earlier place, beside `member/`.
     let earlier = Vec::from_iter(kept.iter().filter_map(|it| Some(data_dir.join(it.file_name()?))));
     let folders = kept.into_iter().chain(earlier).chain([data_dir.join(MEMBER)]);
     let folders = Vec::from_iter(folders.map(|folder| resolve_path(&folder)));
@@ -185,14 +186,15 @@ pub fn below_member<'a>(data_dir: &Path, path: &'a Path) -> Option<&'a Path> {
     path.strip_prefix(found).ok()
 }
 
-/// Whether `folder` has the file of `keep_out`, which tells a `member/` from a data directory of
-/// layouts 1 to 5.
+/// Whether `folder` has the empty file `snap` that `keep_out` writes. That distinguishes our
+/// `member/` from a data directory of layouts 1 to 5.
 #[must_use]
 pub fn is_kept_out(folder: &Path) -> bool {
     folder.join(SNAP).metadata().is_ok_and(|snap| snap.is_file() && snap.len() == 0)
 }
 
-/// Durably puts the file `snap` into `folder` of `data_dir`. It is empty, so it needs no block.
+/// Durably puts the file `snap`, which makes etcd refuse to start, into `folder` of `data_dir`. It
+/// is empty, so it needs no disk block.
 pub(super) fn keep_out(data_dir: &Path, folder: &Path) -> Result<(), String> {
     let snap = folder.join(SNAP);
     if snap.is_dir() {
@@ -204,8 +206,9 @@ pub(super) fn keep_out(data_dir: &Path, folder: &Path) -> Result<(), String> {
     files::sync_directory(folder)
 }
 
-/// Durably gives etcd's folder the name `kept`, and its place to the store in `member.partial`. The
-/// caller holds etcd's locks. If this is interrupted before that, a `Teardown` reverses it.
+/// Durably renames etcd's `member/` to `kept`, and then `member.partial` to `member/`. The caller
+/// holds etcd's locks. If this is interrupted before the second rename, `teardown` reverses the
+/// first.
 pub(super) fn replace(data_dir: &Path, kept: &str) -> Result<(), String> {
     let (member, kept) = (data_dir.join(MEMBER), data_dir.join(kept));
     assert!(kept.symlink_metadata().is_err(), "a kept folder is never replaced");
@@ -241,7 +244,8 @@ pub(super) fn put_back(data_dir: &Path, kept: &Path) -> Result<(), String> {
 pub(super) fn raise_guard(data_dir: &Path) -> Result<(), String> {
     let guard = data_dir.join(GUARD);
     if !guard.is_dir() {
-        // A killed process may have left its test file.
+        // A killed process may have left a file of this name, from its test that the directory is
+        // writable.
         files::remove_file(&guard)?;
         files::with_room(data_dir, &guard, || fs::create_dir(&guard))?;
     }

@@ -15,7 +15,8 @@ use super::{KEYSPACES, MEMBER};
 use crate::config::resolve_path;
 use crate::process::fatal::io_error_text;
 
-/// Makes the entries of a directory durable. One that may not be read cannot be synced.
+/// Makes the entries of a directory durable. A directory that we may not read cannot be synced, and
+/// is skipped.
 pub fn sync_directory(path: &Path) -> Result<(), String> {
     match File::open(path).and_then(|directory| directory.sync_all()) {
         Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(()),
@@ -36,7 +37,8 @@ pub fn sync_inherited<'a>(directories: impl IntoIterator<Item = &'a Path>) {
         let around = below.chain(directory.ancestors().map(Path::to_owned));
         all.extend(around.filter(|path| device(path) == own));
     }
-    // Most of these were never changed, and may be read-only. A later write reports a failing disk.
+    // Errors are ignored: most of these were never changed, and may be read-only. A later write
+    // reports a failing disk.
     all.iter().for_each(|path| drop(sync_directory(path)));
 }
 
@@ -73,8 +75,9 @@ pub fn numbered(directory: &Path, prefix: &str) -> PathBuf {
     directory.join(format!("{prefix}{number}"))
 }
 
-/// Runs `step`, which needs a few blocks for `path`. On a full disk it takes them from a reserve of
-/// the stopped store in `data_dir`, which holds no data and grows back when there is room.
+/// Runs `step`, which needs a few disk blocks for `path`. If the disk is full, it shrinks a reserve
+/// file of the stopped store in `data_dir` and tries again. A reserve only holds space for the next
+/// checkpoint, and grows back when there is room.
 pub fn with_room(
     data_dir: &Path,
     path: &Path,
@@ -93,7 +96,8 @@ fn shrink_reserve(data_dir: &Path) -> bool {
     let shrink = |path: PathBuf| -> io::Result<bool> {
         let file = File::options().write(true).open(path)?;
         let metadata = file.metadata()?;
-        // After a power loss a reserve can be the second name of a checkpoint.
+        // After a power loss, a reserve can be a hard link to a checkpoint, which must not be
+        // truncated.
         if metadata.nlink() > 1 || metadata.dev() != data_dir.metadata()?.dev() {
             return Ok(false);
         }

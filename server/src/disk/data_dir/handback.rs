@@ -46,7 +46,7 @@ impl WalTarget {
     /// The place that etcd's `--wal-dir` names.
     ///
     /// # Errors
-    /// It would not lead into the new `member/`, but into a folder that this replaces.
+    /// The path leads into a kept folder that etcd will not get back, instead of into `member/`.
     pub fn of(data_dir: &Path, wal_dir: Option<&Path>) -> Result<WalTarget, String> {
         let Some(wal_dir) = wal_dir else { return Ok(WalTarget::Inside(etcd::WAL.into())) };
         let Some(rest) = etcd::below_member(data_dir, wal_dir) else {
@@ -138,7 +138,7 @@ impl Handback {
             self.target.outside().iter().try_for_each(|root| owner.give_folder(root))?;
         }
         let aside = self.target.outside().map(replace_segments).transpose()?.flatten();
-        // This may give a folder a new name, so it comes before the next name is chosen.
+        // Moving the kept folders out may rename one, so the next free name is chosen afterwards.
         kept::move_out(&self.data_dir)?;
         let record = Converted::next(&self.data_dir, WalPlace::Configured);
         files::rename(&self.member_dir(), &self.data_dir.join(&record.kept))?;

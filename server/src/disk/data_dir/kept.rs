@@ -10,7 +10,7 @@
 //! - KF1 A folder moves by one rename and is never deleted, so after a crash it is whole in one of
 //!   the two places. Every reader looks in both.
 //! - KF2 A name that exists in both places means the folder inside, which came with the store.
-//! - KF3 A folder that cannot be moved stays where it is, and stops no start.
+//! - KF3 A folder that cannot be moved stays where it is, and does not prevent a start.
 
 use std::fs;
 use std::path::{Path, PathBuf};

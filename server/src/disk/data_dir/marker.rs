@@ -65,7 +65,8 @@ pub(super) fn read(data_dir: &Path, folder: &Path) -> Result<DirectoryState, Str
     let has_keyspaces = folder.join(KEYSPACES).exists();
     let text = match process::read_text(&path, MARKER_BYTES_MAX) {
         Ok(text) => text,
-        // The files of the keyspaces have checksums and versions of their own.
+        // A missing marker is tolerated, because the files of the keyspaces have checksums and
+        // versions of their own.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(default_store(folder)),
         // Invalid UTF-8 is reported below as a damaged marker.
         Err(error) if error.kind() == ErrorKind::InvalidData => "binary data".to_owned(),
@@ -84,13 +85,15 @@ pub(super) fn read(data_dir: &Path, folder: &Path) -> Result<DirectoryState, Str
             "data directory {shown}: a restore or an import into it did not finish; run that \
              command again"
         )),
-        // The folder was created before that layout was written.
+        // `keyspaces/` was always created before a marker of this layout was written, so it has
+        // been lost.
         Some(LAYOUT_SEPARATE_WAL) if !has_keyspaces => Err(format!(
             "data directory {shown}: the file {name} says layout {LAYOUT_SEPARATE_WAL}, but \
              {KEYSPACES}/ is missing. Restore it from a copy, or start with another --data-dir; if \
              a later release wrote this directory, start that release"
         )),
-        // The bootstrap flags are validated on every start until a store exists.
+        // A marker alone does not count as a store, so the bootstrap flags are validated on every
+        // start until one exists.
         Some(LAYOUT_FIRST..=LAYOUT) => Ok(default_store(folder)),
         // The first start failed before it wrote the marker's text, for example with ENOSPC.
         None if text.is_empty() && !has_keyspaces => Ok(DirectoryState::Empty),
@@ -134,8 +137,9 @@ pub(super) fn open_locked(data_dir: &Path, folder: &Path) -> Result<File, String
     }
 }
 
-/// Durably makes `text` the text of the marker at `path`. Spaces cover the rest of a longer text
-/// until the truncation, so that it reads as one of the two texts after a crash.
+/// Durably makes `text` the text of the marker at `path`. If the old text is longer, the new one is
+/// padded with spaces until the file is truncated, so that a crash leaves a marker that reads as
+/// either the old or the new text.
 pub(super) fn write(path: &Path, text: &str) -> io::Result<()> {
     let file = open(path)?;
     // An intact marker is not rewritten, but a killed process may have written it without a sync.

@@ -9,8 +9,8 @@
 //! - MG1 No file of a keyspace is read or written: one rename moves them all.
 //! - MG2 Only the first step needs disk space. Earlier releases refuse from the second step on.
 //! - MG3 The next start continues after any step. Each step is durable before the next begins.
-//! - MG4 While the file `member` is being replaced by the folder, the guard keeps etcd out
-//!   (`etcd`).
+//! - MG4 While a plain file `member` is being replaced by the folder, `etcd::GUARD` keeps etcd from
+//!   starting.
 //!
 //! `server/tests/member_folder.rs` tests each state, and `server/tests/power_cut/fixtures.rs`
 //! kills real starts.
@@ -98,7 +98,8 @@ pub(super) fn check(data_dir: &Path) -> Result<(), String> {
     below.chain([keyspaces.clone()]).try_for_each(|path| check_movable(&path))
 }
 
-/// A relative link would break, and a mount would be back at its old path after a reboot.
+/// Refuses to move a relative link, which would break, or a mount point, which would be back at its
+/// old path after a reboot.
 fn check_movable(path: &Path) -> Result<(), String> {
     let refusal =
         |what| Err(format!("{} has to move into {MEMBER}/, but is {what}", path.display()));
@@ -148,7 +149,8 @@ pub fn run(data_dir: &Path) -> Result<(), String> {
     if has_store(data_dir) {
         check(data_dir)?;
     } else if member.join(MARKER).exists() {
-        // A store was put beside a marker that has none.
+        // The outer marker has no store, and one was put into `member/` since. Only that marker
+        // needs to go.
         return files::remove_file(&outer).and_then(|()| files::sync_directory(data_dir));
     }
     make_member(data_dir)?;
@@ -172,7 +174,7 @@ pub(super) fn make_member(data_dir: &Path) -> Result<(), String> {
         } else {
             let aside = data_dir.join(kept::next_aside(data_dir));
             files::rename(&member, &aside)?;
-            // The start goes on to move the folder into the new `member/`.
+            // Log the folder's final path: the start goes on to move it into the new `member/`.
             let inside = member.join(aside.file_name().unwrap_or_default());
             let fields = vec![("moved-to", quoted(&inside).into())];
             log::warn("member is not part of this store, and was set aside", fields);

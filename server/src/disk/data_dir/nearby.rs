@@ -6,8 +6,8 @@
 //! - NB1 Only a directory without a store is refused, and only for files that can be seen.
 //! - NB2 Siblings do not count, and neither does a renamed `member/` or a folder that was set
 //!   aside.
-//! - NB3 A member that joins a cluster founds nothing, and a keyspace in memory mode is always
-//!   empty. Both start anywhere but among the files of another store.
+//! - NB3 A member that joins a cluster founds no store, and a keyspace in memory mode always starts
+//!   empty. So both are refused only inside the files of another store.
 //!
 //! `server/tests/nearby.rs` tests the rules, and takes the steps in the refusals.
 
@@ -83,7 +83,8 @@ pub(super) fn check_not_inside(data_dir: &Path) -> Result<(), String> {
 
 fn check_data_dir(config: &Config) -> Result<(), String> {
     let data_dir = &config.data_dir;
-    // An interrupted first start has made this folder, or an operator who wants an empty store.
+    // If this folder exists, an empty store is intended: an interrupted first start has made it, or
+    // the operator has, as the refusal below advises.
     let request = keyspace::directory(data_dir, DEFAULT_NAME);
     if request.is_dir() {
         return Ok(());
@@ -92,7 +93,8 @@ fn check_data_dir(config: &Config) -> Result<(), String> {
         .map(|personality| data_dir.with_extension(personality.name()));
     let defaults = defaults.into_iter().filter(|_| config.data_dir_is_default);
     let stores = defaults.chain(neighbors(data_dir)).filter(|path| is_data_dir(path));
-    // A further keyspace may be served from a restored data directory.
+    // A nearby store is no mistake if it is configured as a further keyspace, as a restored data
+    // directory may be.
     let is_served =
         |store: &PathBuf| is_configured(config, &keyspace::directory(store, DEFAULT_NAME));
     let stores = Vec::from_iter(stores.filter(|store| !is_served(store)).map(|it| quoted(&it)));
@@ -115,7 +117,8 @@ fn check_keyspace(config: &Config, keyspace: &Keyspace) -> Result<(), String> {
     if is_keyspace(directory) || directory.join(ACCEPT_LOSS_FILE).exists() {
         return Ok(());
     }
-    // The path may be that of a whole store, and `cp` may have put `keyspaces/` into itself.
+    // Also look deeper: the path may name a whole data directory, or `cp` may have put `keyspaces/`
+    // into itself.
     let is_outside = unpaired::is_outside(config, keyspace);
     let folders = match is_outside {
         true => vec![directory.join(MEMBER).join(KEYSPACES), directory.join(KEYSPACES)],

@@ -56,7 +56,7 @@ pub fn as_owner<T>(data_dir: &Path, work: impl FnOnce() -> Result<T, String>) ->
     let group = getegid();
     set_thread_res_gid(None, Gid::from_raw(marker.gid()), None).map_err(failed)?;
     set_thread_res_uid(None, Uid::from_raw(marker.uid()), None).map_err(failed)?;
-    // Root would not expect a lack of permission.
+    // On failure, say which user this ran as, because root would not expect a permission error.
     let note = |_: &String| eprintln!("This ran as user {}, who owns the store.", marker.uid());
     let result = work().inspect_err(note);
     set_thread_res_uid(None, Uid::ROOT, None).map_err(failed)?;

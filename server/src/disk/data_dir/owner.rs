@@ -74,7 +74,7 @@ impl Owner {
                 }
             }
         }
-        // A second link may be to a file of root's elsewhere.
+        // Skip a file with several hard links: it may be a link to one of root's files elsewhere.
         let is_plain =
             kind == FileType::Directory || (kind == FileType::RegularFile && status.st_nlink == 1);
         if status.st_uid == 0 && is_plain {

@@ -211,7 +211,8 @@ pub fn remove(directory: &Path, name: &str) -> Result<(), String> {
     sync_after(fs::remove_file(directory.join(name)), directory)
 }
 
-/// Syncs even if the file was missing: a killed process may have made the change without a sync.
+/// Syncs `directory` after `change`, even if the file was missing: a killed process may have made
+/// the change without a sync.
 fn sync_after(change: io::Result<()>, directory: &Path) -> Result<(), String> {
     match change {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),

@@ -72,7 +72,8 @@ impl Staging {
             wal: wal.map(Path::to_path_buf),
             created,
             owns_directories: false,
-            // A refusal must leave an earlier staging's files marked as unfinished.
+            // For now this only keeps `drop` from removing the marker: after a refusal, an earlier
+            // staging's files must stay marked as unfinished.
             is_committed: is_resumed,
         };
         staging.check_directories(is_resumed)?;
@@ -92,7 +93,8 @@ impl Staging {
         Ok(staging)
     }
 
-    /// Files in the keyspace's directories must be those of an interrupted staging.
+    /// Checks that the keyspace's directories are empty, or hold only the files of an interrupted
+    /// staging.
     fn check_directories(&self, is_resumed: bool) -> Result<(), String> {
         let refuse = |path: &Path| {
             Err(format!("{} is not empty; nothing was changed; move it away", path.display()))
@@ -102,7 +104,8 @@ impl Staging {
         }
         let pair = Pair::read(&self.directory, self.wal.as_deref())?;
         let Some(wal) = pair.facts.wal.as_ref().map(|wal| &wal.listing) else { return Ok(()) };
-        // The record is the first file to be written there, and the last to be removed.
+        // The WAL directory's record identifies such leftovers, because it is the first file to be
+        // written there, and the last to be removed.
         let is_leftover = is_resumed && pair.has_unopened_wal();
         if wal.names.is_empty() || is_leftover { Ok(()) } else { refuse(&wal.path) }
     }

@@ -20,9 +20,10 @@ use super::{KEYSPACES, MEMBER, PARTIAL, UNSTARTED};
 use super::{files, handback, has_own_member, kept, marker_path, migration, unpaired};
 use crate::process::fatal::io_error_text;
 
-/// Marks a store that may have writes which etcd's files lack, or may yet lose.
+/// A file that marks a store to be set aside instead of removed, because it may have writes that
+/// etcd's files lack or may still lose.
 const KEEP: &str = "keep";
-/// The folder for its files inside a WAL directory that cannot be renamed.
+/// The prefix of the subfolder that takes the files of a WAL directory which cannot be renamed.
 const RETURNED: &str = "returned-";
 
 /// A locked store that may be given up. Dropping it changes nothing.
@@ -49,9 +50,10 @@ impl Teardown {
         Teardown { is_kept: true, ..self }
     }
 
-    /// Durably keeps the store from starting, gives etcd the folder in `record` back, and removes
-    /// the store. `wal_root` is the server's `--wal-dir`. Returns the folders that it has set aside
-    /// instead. The caller then moves the kept folders into etcd's `member/`.
+    /// Durably keeps the store from starting, makes the folder named in `record` etcd's `member/`
+    /// again, and removes the store. After `keeping_files` it sets the store aside instead, and
+    /// returns those folders. `wal_root` is the server's `--wal-dir`. The caller then moves the
+    /// kept folders into etcd's `member/`.
     ///
     /// # Errors
     /// An I/O error, formatted with advice for the operator.
@@ -86,7 +88,7 @@ pub fn has_leftovers(data_dir: &Path) -> bool {
     data_dir.join(PARTIAL).is_dir() || marker::is_unfinished(data_dir)
 }
 
-/// etcd's folder, if an interrupted conversion or undo has yet to give it its name back.
+/// etcd's folder, if an interrupted conversion or undo has yet to rename it back to `member/`.
 #[must_use]
 pub fn withheld_folder(data_dir: &Path) -> Option<PathBuf> {
     let partial = data_dir.join(PARTIAL);
@@ -102,7 +104,8 @@ pub fn withheld_folder(data_dir: &Path) -> Option<PathBuf> {
     Some(data_dir.join(kept)).filter(|kept| kept.is_dir() && !is_taken)
 }
 
-/// Removes the leftovers in `data_dir`, and gives etcd a folder back that they withhold.
+/// Removes what an interrupted conversion, undo, hand-back or restore has left in `data_dir`, and
+/// renames etcd's folder back to `member/` if that is still due.
 ///
 /// # Errors
 /// Another process is still at work on them, or an I/O error, with advice for the operator.
@@ -155,7 +158,8 @@ fn release_etcds_folder(data_dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// The caller holds the lock of `member.partial`. Returns the folders of a store that is kept.
+/// Removes the store in `member.partial`, whose lock the caller holds. A store with the file `KEEP`
+/// is set aside instead, and its folders are returned.
 fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<Vec<PathBuf>, String> {
     let partial = data_dir.join(PARTIAL);
     release_etcds_folder(data_dir)?;

@@ -29,14 +29,16 @@ use crate::config::{Config, resolve_path};
 use crate::log;
 use crate::process::fatal::{io_error_text, quoted};
 
-/// The record of the store's id, in `member/`. It exists once a keyspace has been outside.
+/// The record of the store's id, in `member/`. It is written when a keyspace first has its
+/// directory outside `member/`.
 pub const STORE_ID: &str = "id";
 /// The record in the directory of such a keyspace.
 const OWNER: &str = "owner";
 const UNPAIRED: &str = "unpaired-";
 const GATHERING: &str = "unpaired.partial";
 
-/// How the store of this start relates to what is outside `member/`.
+/// Whether the store of this start replaces an earlier one, whose files may remain outside
+/// `member/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
     /// It was restored or converted, or is about to join a running cluster.
@@ -46,7 +48,7 @@ pub enum Arrival {
 }
 
 impl Arrival {
-    /// The arrival of a server on a data directory in the state `found`.
+    /// Decides this for a start on a data directory in the state `found`.
     pub fn of(config: &Config, found: DirectoryState) -> Arrival {
         let replaces = match found {
             DirectoryState::Empty => config.cluster.is_joining(),
@@ -100,8 +102,9 @@ fn store_id(member: &Path) -> Option<u64> {
     Some(Listing::of(member).ok()?.record(STORE_ID).ok()??.id)
 }
 
-/// Whether `data` holds a keyspace of the store that this one replaces. One of any other store is
-/// an error. One without an owner comes from a restore or an earlier release, and is adopted.
+/// Whether `data` holds a keyspace of the store that this one replaces. A keyspace of any other
+/// store is an error. A keyspace without the record `owner` comes from a restore or an earlier
+/// release, and is adopted.
 fn is_foreign(config: &Config, data: &Listing, arrival: Arrival) -> Result<bool, String> {
     let (owner, id) = (data.record(OWNER)?, store_id(&config.data_dir.join(MEMBER)));
     if let Some(way_back) =
@@ -117,7 +120,7 @@ fn is_foreign(config: &Config, data: &Listing, arrival: Arrival) -> Result<bool,
     if arrival == Arrival::Replaces && owner.as_ref().is_some_and(|it| it.points_to(&member)) {
         return Ok(true);
     }
-    // The steps below would take the keyspace from a store that still counts on it.
+    // That store still exists and needs the keyspace, so the general advice below would do harm.
     if let Some(owner) = owner.as_ref().filter(|it| store_id(&it.path) == Some(it.id)) {
         return Err(format!(
             "{} belongs to another store, which is in {}; correct --data-dir, or give this \
@@ -173,19 +176,22 @@ fn stored_names(directory: &Listing) -> impl Iterator<Item = &String> {
         .filter(|name| *name != LOCK && (is_set_aside(name) || !directory.path.join(name).is_dir()))
 }
 
-/// Moves the files of `directory` into a new subfolder (UP3). A reserve has no data and is reused.
+/// Moves the files of `directory` into a new subfolder (UP3). A reserve file only holds disk space,
+/// so it stays for the next store.
 pub fn set_aside(directory: &Path) -> Result<(), String> {
     let (found, gathering) = (Listing::of(directory)?, directory.join(GATHERING));
     process::create_private_dir(&gathering).map_err(|error| io_error_text(&gathering, &error))?;
     let names = Vec::from_iter(stored_names(&found).filter(|name| !is_reserve(name)));
-    // Before any move, or the advice would take some of these files along.
+    // Check for collisions before moving anything, or the advice to move that folder away would
+    // take some of these files along.
     if let Some(name) = names.iter().find(|name| gathering.join(name).symlink_metadata().is_ok()) {
         return Err(format!("{name} exists twice; move {} away", quoted(&gathering)));
     }
     names
         .iter()
         .try_for_each(|name| files::rename(&directory.join(name), &gathering.join(name)))?;
-    // The lock's time tells which of etcd's segments beside this directory are from before.
+    // Touch the lock file. A later conversion compares its time with that of etcd's segments beside
+    // this directory, to tell which are stale.
     if let Ok(lock) = fs::File::options().write(true).open(directory.join(LOCK)) {
         let _only_refuses_more = lock.set_modified(SystemTime::now());
     }

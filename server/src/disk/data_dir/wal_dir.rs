@@ -47,8 +47,9 @@ pub fn root(config: &Config) -> Option<&Path> {
     config.wal_dir.as_deref().filter(|root| !is_inside(root) || root.starts_with(&keyspaces))
 }
 
-/// `--wal-dir`, if it applies to `keyspace`. One inside `member/` is swapped along with that
-/// folder, so it applies only to a keyspace that did not come with its WAL in its own directory.
+/// `--wal-dir`, if it applies to `keyspace`. A `--wal-dir` inside `member/` is replaced whenever
+/// that folder is swapped, so it does not apply to a keyspace that came with its WAL in its own
+/// directory.
 fn root_of<'a>(config: &'a Config, keyspace: &Keyspace) -> Option<&'a Path> {
     let applies_inside = |root: &&Path| {
         let member = resolve_path(&config.data_dir.join(MEMBER));
@@ -172,7 +173,8 @@ pub(super) fn claim(config: &Config, keyspace: &Keyspace) -> Result<(), String> 
         (Action::Refetch, Some(ours)) => {
             Record { path: resolve_path(directory), ..ours.clone() }.write(wal, DATA_RECORD)
         }
-        // Without a manifest, the engine would take unused segments for an unfinished first start.
+        // Refuse a lost manifest here, because the engine would take unused segments without one
+        // for an unfinished first start.
         _ if !found.listing.has(MANIFEST_FILE) && !data.has_peers => Err(format!(
             "the manifest {} is missing; restore both directories from the same copy, or rebuild \
              it with `{}`",

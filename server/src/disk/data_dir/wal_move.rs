@@ -28,7 +28,7 @@ pub fn run(data: &Listing, wal: &Path) -> Result<(), String> {
     finish(data)
 }
 
-/// Makes the copies count, and removes the originals from `data`.
+/// Commits the move by renaming the pending record, and removes the original WAL files from `data`.
 pub fn finish(data: &Listing) -> Result<(), String> {
     pairing::rename(&data.path, PENDING, WAL_RECORD)?;
     data.wal_files().try_for_each(|name| pairing::remove(&data.path, name))

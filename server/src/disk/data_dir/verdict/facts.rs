@@ -19,7 +19,8 @@ pub struct Facts {
     pub data: DataFacts,
     /// The WAL directory that the command would use, if it has one.
     pub wal: Option<WalFacts>,
-    /// The WAL directory that the keyspace's record names. A dead disk may not even be listed.
+    /// The WAL directory that the keyspace's record names. `None` also if it cannot be listed, as
+    /// on a dead disk.
     pub recorded: Option<WalFacts>,
     /// Whether `wal` and `recorded` are the same directory.
     pub is_at_recorded_path: bool,
@@ -73,12 +74,13 @@ pub struct WalFacts {
     pub is_blank: bool,
 }
 
-/// The keyspace's directory that last used a WAL directory, seen from the one that asks.
+/// Which keyspace directory last used a WAL directory, relative to the keyspace directory that is
+/// being judged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastUser {
     /// The WAL directory has no intact record.
     Unknown,
-    /// The directory that asks.
+    /// The directory that is being judged.
     This,
     /// A path that does not exist. It was moved, or is the path inside a container.
     Gone,
@@ -181,8 +183,8 @@ impl WalFacts {
         self.record.as_ref().map(|theirs| theirs.id)
     }
 
-    /// Whether it holds a WAL that was last used at the path of the directory that asks. The store
-    /// at that path may have been replaced since.
+    /// Whether it holds a WAL that was last used with the path of the keyspace directory that is
+    /// being judged. The store at that path may have been replaced since.
     #[must_use]
     pub fn was_used_here(&self) -> bool {
         self.has_wal && self.last_user == LastUser::This

@@ -162,7 +162,8 @@ impl Pair {
         command: Command<'_>,
     ) -> Result<Pair, String> {
         let alone = Pair::read(directory, None)?;
-        // `--wal-dir` applies to the whole server, so it says nothing about a WAL that is inside.
+        // `--wal-dir` applies to the whole server, so it is ignored for a keyspace that has its WAL
+        // in its own directory.
         let is_inside = alone.verdict == Verdict::Inside;
         if is_inside && alone.facts.data.has_wal {
             return Ok(alone);
@@ -203,7 +204,8 @@ impl Pair {
         match (self.verdict, command) {
             (Inside, _) => UseInside,
             (Paired, _) => Use,
-            // The store can only be given up together with its WAL.
+            // These commands give the store up together with its WAL, so the WAL must be provably
+            // its own.
             (Moved, Convert) if !self.may_remove_wal() => Refuse,
             (Moved, _) => Use,
             // A start cannot tell the copy from a move whose source was not deleted.
@@ -240,8 +242,9 @@ impl Pair {
         }
     }
 
-    /// Whether the files in the WAL directory go with the keyspace when its store is given up
-    /// (VE4). This also holds for a pair that an interrupted removal has left in any state.
+    /// Whether the files in the WAL directory provably belong to the keyspace, and so may be
+    /// removed with its store (VE4). This also works on a pair that an interrupted removal has left
+    /// in any state.
     #[must_use]
     pub fn may_remove_wal(&self) -> bool {
         let Some(wal) = &self.facts.wal else { return false };
@@ -285,7 +288,8 @@ fn judge(facts: &Facts) -> Verdict {
         None if is_recorded => Verdict::Unproven,
         _ => judge_unrecorded(data, wal),
     };
-    // The advice of the other verdicts would take the WAL from the directory that needs it (VE3).
+    // If another directory still needs this WAL, most verdicts become `Shared` or `InUse`, because
+    // their own advice would take the WAL from that directory (VE3).
     match verdict {
         _ if wal.last_user != LastUser::Active => verdict,
         Verdict::New | Verdict::FirstMove | Verdict::Adopting => verdict,

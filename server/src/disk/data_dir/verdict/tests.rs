@@ -129,7 +129,8 @@ fn every_command_acts_on_every_verdict_as_the_table_says() {
             assert_eq!(COMMANDS.map(|command| pair.action(command)), actions, "{script}");
             assert_eq!(pair.may_remove_wal(), is_removed, "{script}");
             assert_eq!(pair.warning().is_some(), actions.contains(&Warn), "{script}");
-            // VE2. An empty WAL directory has no WAL to use, and the engine says so.
+            // No command silently uses a WAL that a start refuses (VE2). An empty WAL directory is
+            // exempt: it has no WAL to use, and the engine says so.
             let has_wal = pair.facts.wal.as_ref().is_some_and(|wal| wal.has_wal);
             assert!(!(has_wal && actions[0] == Refuse && actions.contains(&Use)), "{script}");
             seen.insert(verdict as usize);
