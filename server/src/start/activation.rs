@@ -43,7 +43,7 @@ pub fn sockets(config: &Config) -> Result<Vec<(Url, InheritedSocket)>, String> {
                  --listen-client-urls, or remove the address from the socket unit"
             )
         })?;
-        // A peer socket checks each caller, whatever the mode of its file.
+        // Peer sockets are exempt, because they check each caller whatever the mode of the file.
         if let Address::Unix(path) = address
             && !config.listen_peer_urls.contains(url)
         {
@@ -90,7 +90,8 @@ fn is_equivalent(url: &Url, address: &Address) -> bool {
     }
 }
 
-/// The file belongs to the service manager, so its mode and owner are checked and not changed.
+/// Checks that an inherited socket file has the configured mode and owner. The file belongs to the
+/// service manager, so they are not changed.
 fn check_file(config: &Config, path: &Path) -> Result<(), String> {
     let (sockets, shown) = (&config.sockets, path.display());
     let has_mode = config.settings.is_set("unix-socket-mode");

@@ -32,7 +32,8 @@ const SAMPLES_PER_INTERVAL: u32 = 10;
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 /// The pause after a compaction by size. It limits the log lines, and the entries in the WAL.
 const SIZE_PAUSE: Duration = Duration::from_millis(50);
-/// How often the size is checked without a write, as a new leader has to.
+/// How often the size is checked when no write triggers a check. A new leader may find the history
+/// too large already.
 const SIZE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Decides when to compact and to which revision. It is pure: time and store are arguments.
@@ -272,8 +273,8 @@ mod tests {
         assert_eq!(schedule.due(MonoTime(0), &mvcc), None);
     }
 
-    /// Live keys of ten times the retention cause no compaction. The eleventh overwrite does, and
-    /// five are kept.
+    /// Live keys of ten times the retention cause no compaction. The eleventh overwrite, which
+    /// takes the history above the retention, does; the last five revisions are kept.
     #[test]
     fn by_size() {
         const VALUE_BYTES: usize = 99_000;

@@ -37,7 +37,8 @@ pub struct BoundListener {
     pub url: Url,
     /// The configuration has port 0, so the kernel has chosen the port.
     pub has_chosen_port: bool,
-    /// The URL is a TLS one, and its address is also listed with a plaintext URL.
+    /// Whether this TLS listener also serves plaintext, because its address is listed with both
+    /// kinds of URL.
     pub admits_plaintext: bool,
     io: Io,
     listener: Listener,

@@ -47,7 +47,7 @@ pub fn run(
                 signals::extend_start(START_EXTENSION);
             }
         }
-        // The converted store has yet to be loaded.
+        // Extend systemd's timeout once more, because the converted store has yet to be loaded.
         signals::extend_start(START_EXTENSION);
         let outcome = worker.join().map_err(|_| FatalError::Panic)?;
         outcome.map_err(|error| Kind::Convert.failed(error).into())

@@ -91,7 +91,8 @@ impl Cluster {
         Cluster { members, leader: status.leader, is_disk_full: status.is_disk_full }
     }
 
-    /// The place of the member `own` in the cluster, unless it is alone.
+    /// A sentence on the size of the cluster of the member `own` and on its leader. `None` if the
+    /// member is alone.
     #[must_use]
     pub fn description(&self, own: &str) -> Option<String> {
         let leader = self.leader_name().unwrap_or("not known");
@@ -103,7 +104,8 @@ impl Cluster {
         Some(&self.members.get(&self.leader?)?.name)
     }
 
-    /// The engine warns of a lost peer and of a full disk, so only their ends are among these.
+    /// One sentence for each change since `before`. The engine already warns of a lost peer and of
+    /// a full disk, so only the recovery from those is reported here.
     fn changes_since(&self, before: &Cluster) -> Vec<String> {
         let mut changes = Vec::new();
         for (id, Peer { name, is_learner, is_connected }) in &self.members {

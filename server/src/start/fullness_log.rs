@@ -27,7 +27,8 @@ enum Change {
     Fell,
 }
 
-/// Runs until it is aborted. It also keeps the disk's fullness current for the metrics and `top`.
+/// Logs when a resource becomes nearly full or has room again, until the task is aborted. It also
+/// keeps the disk's fullness current for the metrics and `top`.
 pub async fn run(io: Io, replica: Rc<Replica>) {
     let mut warnings = Resource::ALL.map(|_| Warnings::default());
     let mut measure_at = io.now();
@@ -54,7 +55,8 @@ pub async fn run(io: Io, replica: Rc<Replica>) {
     }
 }
 
-/// Runs while a keyspace loads. It only warns, because the store may just fit.
+/// Warns if the memory limit is reached while a keyspace loads. It does not stop the start, because
+/// the store may just fit.
 pub async fn watch_start(io: Io, limit: Option<Arc<MemoryLimit>>) {
     let Some(limit) = limit else { return };
     while !limit.is_process_full() {
@@ -101,7 +103,8 @@ mod tests {
     use super::Change::{Fell, Rose};
     use super::*;
 
-    /// There is one sample a minute, and at first a compaction every five.
+    /// A fullness that crosses the threshold before every compaction gets one warning, not one each
+    /// time. There is one sample a minute, and at first a compaction every five.
     #[test]
     fn a_store_that_swings_with_its_compactions_warns_once() {
         let swings = [0.5, 0.6, 0.7, 0.79, 0.85].repeat(4);

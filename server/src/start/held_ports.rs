@@ -27,7 +27,7 @@ pub fn during<T: 'static, F: Future<Output = T> + 'static>(
     handshakes: &Arc<Handshakes>,
     work: impl FnOnce(Io) -> F,
 ) -> Result<T, Refusal> {
-    // With epoll, a listener is closed as soon as it is dropped.
+    // Use epoll, because there a listener is closed as soon as it is dropped, which frees its port.
     let (driver, _) = make_driver(Engine::Epoll, process::seed()).map_err(|error| {
         Kind::Resources.refuse(error.to_string(), "see the limits with: ulimit -a")
     })?;

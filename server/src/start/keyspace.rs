@@ -68,8 +68,8 @@ pub async fn open(shard: Rc<Shard>, index: usize, sockets: Sockets) {
     shard.report(report);
 }
 
-/// Keeps a keyspace that waits for its peers from blocking the boot. It may wait before it has a
-/// replica, for example to repair its data.
+/// Tells systemd when a keyspace has waited too long for its peers, so that it does not block the
+/// boot. It may wait even before it has a replica, for example to repair its data.
 async fn report_waiting(shard: Rc<Shard>, index: usize) {
     let mut wait = Wait::default();
     loop {
@@ -83,8 +83,8 @@ async fn report_waiting(shard: Rc<Shard>, index: usize) {
     }
 }
 
-/// A keyspace's wait since any keyspace was last seen loading. A load ends by itself, however long
-/// it takes, so systemd waits for it.
+/// How long a keyspace has waited since any keyspace was last seen loading its data. Loading ends
+/// by itself, however long it takes, so that time does not count and systemd keeps waiting.
 #[derive(Default)]
 struct Wait {
     time: Duration,
@@ -275,8 +275,8 @@ impl RunningKeyspace {
 mod tests {
     use super::Wait;
 
-    /// A load of an hour ends no start job, even if another keyspace lacks a leader meanwhile. The
-    /// wait for peers counts from its end.
+    /// An hour of loading does not end systemd's start job, even if another keyspace lacks a leader
+    /// meanwhile. The wait for peers counts from the end of the loading.
     #[test]
     fn systemd_waits_for_a_load() {
         for (lacks_leader, steps, status) in

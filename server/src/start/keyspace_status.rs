@@ -95,8 +95,9 @@ impl StatusSource for KeyspaceStatus {
         let state = self.replica.state();
         let cluster = &state.cluster_version;
         Versions {
-            // etcd lowers the cluster version only while no member reports the target, and ends
-            // the downgrade once all do.
+            // During a downgrade, report the target as our version only once the cluster version
+            // has reached it. etcd lowers the cluster version only while no member reports the
+            // target, and ends the downgrade once all do.
             server: state
                 .etcd_downgrade()
                 .filter(|it| it == cluster)

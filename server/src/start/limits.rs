@@ -13,7 +13,8 @@ pub const SHARD_FILES: usize = 2;
 pub const KEYSPACE_FILES: usize = WAL_SEGMENTS_MAX + ADMIN_CONNECTIONS_MAX + 24;
 /// Connections that the metrics and peer ports may accept beyond the client connection limit.
 pub const ADMIN_CONNECTIONS_MAX: usize = 32;
-/// The part of those that a client port may use for temporary connections and their handshakes.
+/// How many of those a client port may use for temporary connections (served for a few seconds
+/// above the limit) and their handshakes.
 pub const TEMPORARY_FILES: usize = crate::limits::TEMPORARY_CONNECTIONS_MIN + 8;
 /// TLS handshakes are not charged to the budget. So they are limited as if the process could have
 /// one connection per this much of its memory.
@@ -26,7 +27,8 @@ pub const ADMIN_BUDGET_BYTES: usize = 4 * 1024 * 1024;
 pub const EARLY_PROBES_DELAY: Duration = Duration::from_secs(2);
 /// How often a start checks whether another process has given up the data directory.
 pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How often it logs that it still waits. This is longer than a duplicate takes to end.
+/// How often a start logs that it still waits for that lock. A process that was started twice by
+/// mistake exits before the first such line.
 pub const LOCK_LOG_INTERVAL: Duration = Duration::from_secs(15);
 /// How often the main thread checks whether a conversion has ended.
 pub const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -34,9 +36,11 @@ pub const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub const CONVERSION_LOG_INTERVAL: Duration = Duration::from_secs(2);
 /// How far each of those lines moves systemd's start timeout ahead.
 pub const START_EXTENSION: Duration = Duration::from_secs(90);
-/// How long a starting member is at least without a leader before systemd is told of it.
+/// How long a starting member must at least lack a leader before systemd is told that it waits for
+/// a quorum.
 pub const QUORUM_WAIT: Duration = Duration::from_secs(5);
-/// When systemd is told of any other wait but that for a load: its own default timeout.
+/// How long a start may wait for anything else, except for loading its data, before systemd is
+/// told. This is systemd's own default timeout.
 pub const START_JOB_TIME_MAX: Duration = Duration::from_secs(90);
 /// How long a keyspace starts before the human log format says what it waits for.
 pub const WAIT_REPORT_DELAY: Duration = Duration::from_secs(1);
@@ -56,7 +60,7 @@ pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 pub const SHARD_COMMANDS_MAX: usize = 4;
 /// Capacity of a shard's mailbox for connections that other shards hand off.
 pub const HANDOFFS_MAX: usize = 1024;
-/// Capacity of a shard's mailbox for peer connections and the notes between keyspaces.
+/// Capacity of a shard's mailbox for peer connections and for messages between keyspaces.
 pub const PEER_MESSAGES_MAX: usize = 64;
 /// How long a removed member waits until its other keyspaces have left their groups too.
 pub const REMOVAL_TIME_MAX: Duration = Duration::from_secs(10);
@@ -70,11 +74,13 @@ pub const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub const FULLNESS_WARNING_RATIOS: [f64; 2] = [crate::limits::NEARLY_FULL_RATIO, 0.95];
 /// How often the fullness is compared with them.
 pub const FULLNESS_INTERVAL: Duration = Duration::from_secs(1);
-/// A warning ends after this long below them: two of kube-apiserver's compaction intervals.
+/// How long the fullness must stay below them before the log reports room again: two of
+/// kube-apiserver's compaction intervals.
 pub const FULLNESS_CALM_TIME: Duration = Duration::from_secs(600);
 /// How often the memory limit is read.
 pub const MEMORY_LIMIT_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a starting process is measured. A load fills the last 16 MiB in about 10 ms.
+/// How often the memory of a starting process is measured. Loading a store can use up the last 16
+/// MiB in about 10 ms.
 pub const START_MEMORY_INTERVAL: Duration = Duration::from_millis(4);
 /// How often the disk space is measured.
 pub const DISK_MEASURE_INTERVAL: Duration = Duration::from_secs(5);

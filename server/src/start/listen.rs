@@ -29,8 +29,8 @@ pub fn connections_max(files: u64, keyspaces: usize, shards: usize) -> usize {
     (left / keyspaces.max(1)).max(1)
 }
 
-/// The accept loop, which takes only temporary connections above the connection limit. The
-/// listener closes with its last user.
+/// The accept loop of a listener. Above the connection limit, it serves a connection only
+/// temporarily, for a few seconds. The listener closes when its last reference is dropped.
 pub async fn accept(
     io: Io,
     bound: Rc<BoundListener>,
@@ -90,7 +90,7 @@ pub async fn accept_peers(
             if let Some(acceptor) = &acceptor {
                 acceptor.submit(stream, client).await;
             } else if let Ok(socket) = stream.detach() {
-                // Both real drivers can detach an unused socket.
+                // Detaching does not fail here: both real drivers can detach an unused socket.
                 port.accept(Accepted { socket, session: None, client });
             }
         }
@@ -107,7 +107,7 @@ async fn take_established(acceptor: Option<&Acceptor>, serve: impl AsyncFn(Accep
     }
 }
 
-/// Waits while the keyspace has no file even for a temporary connection.
+/// Waits while the keyspace has no file descriptor left, not even for a temporary connection.
 async fn wait_for_capacity(io: &Io, placement: &Placement) {
     while placement.sockets() >= placement.open_max + TEMPORARY_FILES {
         // Only connections of this shard notify when they close, so poll for the others.

@@ -105,7 +105,7 @@ struct Mailboxes {
     keyspaces: Vec<usize>,
     /// Receives the client connections that other shards hand off.
     handoffs: mailbox::Sender<Handoff>,
-    /// Receives the peer connections and the notes for those keyspaces.
+    /// Receives the peer connections for those keyspaces, and messages from other keyspaces.
     peers: mailbox::Sender<peers::Message>,
 }
 
@@ -234,7 +234,8 @@ fn serve(
     outcome
 }
 
-/// The limits of the start. If they are from a file that is no pipe, SIGHUP reads them again.
+/// The `--limit` settings. If they come from a configuration file that is a regular file, SIGHUP
+/// reloads them.
 fn prefix_limits(config: &Config, reloader: &Reloader) -> LimitSource {
     let limits = Reloadable::new(config.prefix_limits.clone());
     let Some(file) = config.file.clone().filter(|file| file.is_file()) else { return limits };
@@ -360,7 +361,8 @@ fn coordinate(
         match report {
             Report::Bound(bound) => {
                 group.bound.push(bound);
-                // Not earlier: a start that cannot bind leaves the store as it is.
+                // The data directory is changed only once all shards are bound, so that a start
+                // that cannot bind leaves the store as it is.
                 if let Some(claim) = claim.take_if(|_| group.bound.len() == shards) {
                     claim.finish(config).inspect_err(|_| group.stop(config, reports))?;
                     group.open();
@@ -394,7 +396,8 @@ fn coordinate(
                 signals::log_stop(signal);
                 signals::notify_stopping();
                 if group.bound.len() < shards || (!has_started && config.keyspaces.len() == 1) {
-                    // No client is served yet. Recovery may take long and is safe to interrupt.
+                    // Exit without a graceful stop: no client is served yet, and recovery may take
+                    // long and is safe to interrupt.
                     return Ok(Ending::Signal(signal));
                 }
                 group.stop(config, reports);

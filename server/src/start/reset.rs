@@ -69,7 +69,8 @@ fn how_to_reset(config: &Config) -> String {
     let all = wal_dir::keyspace_directories(config).into_iter();
     let mut paths = vec![quoted(&member)];
     paths.extend(all.filter(|path| !path.starts_with(&member)).map(|path| quoted(&path)));
-    // A conversion has left etcd's segments there, and a new store would not start beside them.
+    // Also name etcd's segments that a conversion has left in `--wal-dir`, because a new store
+    // would not start beside them.
     let root = wal_dir::root(config).filter(|it| Listing::of(it).is_ok_and(|it| it.has_etcd_wal()));
     paths.extend(root.map(|root| format!("{}/*-*.wal", quoted(root))));
     format!(

@@ -198,7 +198,8 @@ async fn serve(io: Io, shard_config: ShardConfig, reports: Sender<Report>) {
     let running = shard.running.take();
     stop::hand_over(&io, &running).await;
     shard.report(Report::HandedOver);
-    // The clients of another shard's keyspace are served here until that has handed over too.
+    // Keep serving until all shards have handed over their leadership, because connections here may
+    // belong to another shard's keyspace.
     let _close_or_late = io.timeout(STOP_TIME_MAX / 3, inbox.receive()).await;
     receiving.abort();
     shard.peer_port.stop_http();

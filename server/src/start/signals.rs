@@ -107,8 +107,9 @@ pub fn reraise(signal: i32) {
 /// Whether systemd shows a status of `notify_waiting`.
 static HAS_STATUS: AtomicBool = AtomicBool::new(false);
 
-/// Ends systemd's start job before clients are served, if the unit asks for that. A unit that was
-/// written for etcd does not: a rolling restart may rely on that job to stop at a broken member.
+/// Tells systemd `READY=1` with `status` before clients are served, which ends its start job, if
+/// the unit has opted in. A unit that was written for etcd has not: a rolling restart may rely on
+/// that job to stop at a broken member.
 pub fn notify_waiting(status: &str) {
     if std::env::var(NOTIFY_WITHOUT_QUORUM).is_ok_and(|value| value == "true") {
         HAS_STATUS.store(true, Ordering::Relaxed);

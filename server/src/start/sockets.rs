@@ -74,7 +74,7 @@ pub async fn bind_all(
     Ok(Sockets { client, http, metrics, peer, endpoints })
 }
 
-/// A listener that serves its address with and without TLS has two URLs.
+/// The URLs of the listeners. One that serves its address with and without TLS has two.
 fn urls_of(listeners: &[BoundListener]) -> Vec<Url> {
     let mut urls = Vec::new();
     for BoundListener { url, admits_plaintext, .. } in listeners {

@@ -210,7 +210,8 @@ pub fn ready(clients: &[BoundListener], http: &[BoundListener], config: &Config)
     }
 }
 
-/// The warning in the last line of a start that has failed before it could record the flag.
+/// A warning for the last log line of a failed start, if `--force-new-cluster` is set but not yet
+/// recorded as used, and so may still act at the next start.
 pub fn unspent_force(config: &Config) -> Fields {
     let record = config.default_keyspace().directory.join(FORCED_FILE);
     let text = "--force-new-cluster may act at the next start; unless this member is to be forced, \

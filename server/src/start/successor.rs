@@ -24,8 +24,9 @@ use crate::process::fatal::{Kind, Refusal};
 /// The directory stays in use, and this process cannot bind its ports.
 pub fn wait(config: &Config, binder: &Binder, handshakes: &Arc<Handshakes>) -> Result<(), Refusal> {
     let Some(occupied) = Occupied::find(&config.data_dir) else { return Ok(()) };
-    // The previous process may still be exiting, and then it still has the same ports. If ports can
-    // be shared, binding them proves nothing, and would take connections from that process.
+    // Wait without binding at first, because the previous process may still be exiting and hold the
+    // same ports. With `--socket-reuse-port`, never bind: that would prove nothing, and would take
+    // connections from that process.
     let (started, mut reminder) = (Instant::now(), Reminder::new(config));
     while started.elapsed() < LOCK_TIME_MAX || config.sockets.reuse_port {
         if occupied.is_free() {

@@ -145,7 +145,8 @@ fn command(config: &Config, serving: &Serving) -> Vec<String> {
     words.extend(serving.has_auth.then(|| "--user=root".to_owned()));
     words.extend(["put", "greeting", "hello"].map(str::to_owned));
     let command = Vec::from_iter(words.iter().map(|word| shell_word(word))).join(" ");
-    // etcdctl would refuse --endpoints in a shell that has this variable.
+    // Pass the endpoint in the variable, because etcdctl refuses --endpoints in a shell that has
+    // that variable set.
     let endpoint = dialed(config, url).to_string();
     let mut lines = vec![format!("ETCDCTL_ENDPOINTS={} {command}", shell_word(&endpoint))];
     if url.is_tls() && needs_certificate(config) {
@@ -154,7 +155,8 @@ fn command(config: &Config, serving: &Serving) -> Vec<String> {
     lines
 }
 
-/// etcdctl's flags for a TLS port. The server knows no client's certificate, so they name its own.
+/// etcdctl's flags for a TLS port. The server knows no client's certificate, so the flags name the
+/// server's own.
 fn tls_flags(config: &Config) -> Vec<String> {
     let tls = &config.security.client;
     let flag = |name: &str, file: &Option<PathBuf>| {
