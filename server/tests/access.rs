@@ -1,7 +1,8 @@
 //! With auth enabled, no method and no gateway route serves a caller without the right to it.
 //!
-//! Each method has a request that a user without roles must not get through, where there is one.
-//! [`case`] states on its own who may call what, so a wrong row in the method table fails too.
+//! Each method is called with a request that a user without roles must be refused, if it has such a
+//! request. [`case`] lists who may call what independently of the server's method table, so a wrong
+//! row in that table fails too.
 
 use std::io::{Read, Write};
 
@@ -21,7 +22,7 @@ const NO_USER: &str = "etcdserver: user name is empty";
 const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 const DENIED: &str = "etcdserver: permission denied";
 
-/// The least that a caller must be to get a request through.
+/// The lowest kind of caller for whom a request is allowed.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Rank {
     Anyone,
@@ -41,7 +42,8 @@ fn case(method: Name) -> (Rank, Value) {
         }
         N::Authenticate => return (Rank::Anyone, json!({"name": "root", "password": "wrong"})),
         N::MemberList | N::Status => return (Rank::User, json!({})),
-        // The lease exists, so a user who may grant one changes nothing either.
+        // This lease exists already, so the grant changes nothing even for a caller who is allowed
+        // to make it.
         N::LeaseGrant => return (Rank::User, json!({"ID": 1, "TTL": 600})),
         N::Range | N::RangeStream | N::Put | N::DeleteRange | N::Unlock => json!({"key": key}),
         N::Txn => {
@@ -210,8 +212,9 @@ fn check_access(server: &Server) {
     walk(server, Some(&user), Rank::User, DENIED);
     assert_eq!(contents(server, &root), before);
 
-    // The same requests pass for root, so they were refused for the caller alone. The order keeps
-    // Observe from waiting for a leader, Lock from waiting for the holder, and auth enabled.
+    // The same requests pass for root, so they were refused only because of the caller. Observe
+    // goes first and AuthDisable last, so that Observe does not wait for a leader, Lock does not
+    // wait for the holder, and auth stays enabled.
     let mut methods: Vec<Name> = METHODS.iter().map(|method| method.name).collect();
     methods.sort_by_key(|name| (*name != Name::ElectionObserve, *name == Name::AuthDisable));
     for method in methods {
@@ -246,7 +249,8 @@ fn access_is_denied_through_the_relay() {
     check_access(&server);
 }
 
-/// The only guarded key is on the lease that expires last, and so is checked in the second slice.
+/// Listing the leases is denied if any has a key that the user may not read. The only such key is
+/// on the lease that expires last, which is checked only in the second time slice.
 #[test]
 fn a_long_list_of_leases_is_checked_to_its_end() {
     let harness = Harness::new("access-leases");
@@ -269,7 +273,7 @@ fn log_in(server: &Server, name: &str, password: &str) -> Result<String, String>
 }
 
 /// A JWT outlives a restart. One that has become invalid stays so when its user is added again, and
-/// when a restore takes the auth revision back to its own.
+/// when a restore takes the auth revision back to the one in the token.
 #[test]
 fn an_invalid_jwt_does_not_come_back() {
     let harness = Harness::new("access-jwt");
@@ -300,7 +304,8 @@ fn an_invalid_jwt_does_not_come_back() {
     assert_eq!(call(&server, Name::Range, Some(&log_in(&server, "root", "root").unwrap())), Ok(()));
 }
 
-/// Each way to fail has a line, without the password and without a name that is no user's.
+/// Each kind of failed login is logged, without the password, and without the name unless it is
+/// that of a user.
 #[test]
 fn every_failed_login_is_logged() {
     let harness = Harness::new("access-logins");
@@ -318,7 +323,8 @@ fn every_failed_login_is_logged() {
     assert!(lines.iter().all(|line| !line.to_string().contains("hunter2")), "{lines:?}");
 }
 
-/// Every start says so until auth is enabled again. A store whose auth was off says nothing.
+/// A store in memory mode loses its users at a restart. Every start logs that until auth is enabled
+/// again. A store whose auth was off logs nothing.
 #[test]
 fn a_memory_store_reports_that_it_has_lost_its_users() {
     const LOST: &str = "authentication is disabled and every client has full access: this store \

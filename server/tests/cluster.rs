@@ -232,8 +232,9 @@ fn has_secret(messages: &[Bytes]) -> bool {
     messages.iter().any(|it| it.windows(SECRET.len()).any(|part| part == SECRET.as_bytes()))
 }
 
-/// A follower is paused while auth is enabled, and takes calls before it hears of that. A stranger
-/// gets nothing from those that catch up, and no event. Root's watch is served.
+/// A follower is paused while auth is enabled, and receives calls before it hears of that. A caller
+/// without a token gets no data from the calls that wait for the follower to catch up, and no watch
+/// event. Root's watch is served.
 #[test]
 fn a_member_that_lags_behind_auth_enable_serves_no_stranger() {
     const NO_USER: &str = "etcdserver: user name is empty";
@@ -254,7 +255,7 @@ fn a_member_that_lags_behind_auth_enable_serves_no_stranger() {
         (Name::LeaseTimeToLive, LeaseTimeToLiveRequest { id: 1, keys: false }.encode_to_vec()),
     ];
     lagging.signal(Signal::STOP);
-    // These fill the link's socket, so what follows stays with the leader.
+    // These writes fill the socket to the paused follower, so later entries stay with the leader.
     let filler =
         PutRequest { key: "f".into(), value: vec![0; 16_000].into(), ..Default::default() };
     (0..100).for_each(|_| current.call::<()>(Name::Put, &filler));
@@ -339,7 +340,7 @@ fn a_disarmed_alarm_refuses_no_write_on_a_member_that_lags() {
     assert_eq!(refusal.as_deref(), Some("etcdserver: mvcc: database space exceeded"));
     let [AlarmMember { member_id, alarm }] = alarms()[..] else { panic!("not one alarm") };
     lagging.signal(Signal::STOP);
-    // These fill the link's socket, so what follows stays with the leader.
+    // These writes fill the socket to the paused follower, so later entries stay with the leader.
     let filler = DeleteRangeRequest { key: vec![1; 16_000].into(), ..Default::default() };
     (0..100).for_each(|_| current.call::<()>(Name::DeleteRange, &filler));
     let revision = current.call::<StatusResponse>(Name::Status, &()).header.expect("set").revision;
@@ -356,8 +357,8 @@ fn a_disarmed_alarm_refuses_no_write_on_a_member_that_lags() {
     assert_eq!(alarms(), []);
 }
 
-/// A denied write waits until the member has caught up. Decoded, these transactions of a client
-/// without a login would hold nine times their size meanwhile.
+/// A denied write waits until the member has caught up, and must stay encoded meanwhile. Decoded,
+/// these transactions of a client without a login would take nine times their size.
 #[test]
 fn denied_writes_wait_encoded() {
     let all = harnesses("denied");

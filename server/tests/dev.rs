@@ -123,7 +123,8 @@ impl Drop for Dev {
     }
 }
 
-/// The variables would point an ordinary server at other data and at ports.
+/// The store serves only on its private socket, and leaves no files after a signal. It ignores the
+/// variables set here, which would point an ordinary server at other data and at ports.
 #[test]
 fn it_serves_on_a_private_socket_until_a_signal() {
     let dir = Harness::new("dev");
@@ -260,7 +261,8 @@ fn the_command_gets_its_input_and_its_bytes_unchanged() {
     assert!(status.success() && errors.lines().all(|line| line.contains("took")), "{errors}");
 }
 
-/// The server handles SIGHUP and SIGUSR1, raises its limit on files and turns huge pages off.
+/// The server handles SIGHUP and SIGUSR1, raises its limit on files and turns huge pages off. The
+/// command must inherit none of that.
 #[test]
 fn the_command_inherits_what_it_would_without_the_store() {
     let dir = Harness::new("dev-inherits");
@@ -332,7 +334,8 @@ fn on_a_terminal_it_prints_the_lines_to_paste_and_ends_with_the_terminal() {
     }
 }
 
-/// The supervisor is stopped meanwhile, so a second SIGINT could not merge with the first.
+/// The terminal sends SIGINT to the command, and the supervisor must not pass on a second one. The
+/// supervisor is stopped meanwhile, so that a second one could not merge with the first.
 #[test]
 fn ctrl_c_reaches_the_command_once() {
     if terminal::is_missing() {

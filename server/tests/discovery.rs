@@ -33,7 +33,7 @@ fn discover(harness: &Harness, name: &str, host: &str, more: &[&str]) -> Result<
     initial_members(&config, &Tls::load(&config, &Reloader::new()).expect("usable TLS files"))
 }
 
-/// Three members race for two places.
+/// Three members race for two places. Two form the cluster, and the third is told that it is full.
 #[test]
 fn the_first_members_form_the_cluster() {
     let harness = Harness::new("discovery");

@@ -1,4 +1,4 @@
-//! Tests what clients meet on a follower between the leader's death and the next election.
+//! Tests what clients see on a follower between the leader's death and the next election.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -43,8 +43,9 @@ fn lose_leader(servers: &[Server; 3]) -> (&Server, &Server) {
     (paused, follower)
 }
 
-/// etcd's followers believe in a dead leader for an election timeout, so clients can resume its
-/// streams on them. Noticing the death sooner must not cost those streams.
+/// etcd's followers believe in a dead leader for an election timeout, so clients can resume their
+/// streams on them. Ours notice the death sooner, and must still accept calls that require a
+/// leader.
 #[test]
 fn calls_that_require_a_leader_outlast_a_failover() {
     let all = harnesses("failover");
@@ -60,7 +61,8 @@ fn calls_that_require_a_leader_outlast_a_failover() {
     assert_eq!(events[0].kv.as_ref().expect("a key").value, "v");
 }
 
-/// Clients rely on the refusal to leave a member that is cut off from the quorum.
+/// If no new leader can be elected, calls that require one are refused in the end. Clients rely on
+/// that to leave a member that is cut off from the quorum.
 #[test]
 fn a_failover_without_a_quorum_ends_in_refusals() {
     let all = harnesses("no-successor");

@@ -78,7 +78,8 @@ fn a_server_without_its_directory_can_be_saved_and_changes_no_file() {
     assert_eq!(found["kvs"][0]["value"], "MQ==");
 }
 
-/// A script exchanges `member/` faster than the server looks. Only ext4 and xfs can prove that.
+/// A script swaps `member/` for a copy between two of the server's checks, and the server must
+/// still notice. It can do so only on ext4 and xfs.
 #[test]
 fn a_directory_that_is_exchanged_for_one_with_the_same_names_is_gone_too() {
     let harness = Harness::new("exchanged");

@@ -1,5 +1,5 @@
-//! What a conversion keeps rests inside `member/`, so that moving that folder away leaves the empty
-//! data directory that `etcdutl` demands. `power_cut` interrupts these steps.
+//! The folders that a conversion keeps are stored inside `member/`, so that moving that folder away
+//! leaves the empty data directory that `etcdutl` demands. `power_cut` interrupts these steps.
 
 use crate::support::refusal::{run, succeed};
 use crate::support::{Harness, etcd};
@@ -39,7 +39,8 @@ fn nothing_stays_beside_member_however_often_it_changes_hands() {
     harness.shell("cmp first.db data/member/member.etcd/snap/db && test -f data/member/snap/db");
 }
 
-/// Release 0.4.0 has converted and restored this directory, and a store was then swapped in.
+/// Release 0.4.0 has left its kept folders beside `member/`, and a store with a `member.etcd` of
+/// its own was then swapped in. A start moves them in, and renames the one whose name is taken.
 #[test]
 fn the_folders_of_an_earlier_release_move_in_without_replacing_any() {
     let harness = converted("earlier");
@@ -69,7 +70,8 @@ fn an_undo_finds_etcds_folder_beside_member_too() {
     harness.shell("cmp first.db data/member/snap/db");
 }
 
-/// The operator is about to delete the empty store, and to put the right one back.
+/// A start founds an empty store by accident. It must not move the set-aside folder into it,
+/// because the operator is about to delete that store and put the right one back.
 #[test]
 fn a_store_that_is_founded_by_accident_takes_no_folder_in() {
     let harness = converted("founded");
@@ -107,7 +109,8 @@ fn a_folder_that_would_break_stays_and_stops_no_start() {
     assert_serves(&harness, &[]);
 }
 
-/// etcd's segments stay in `--wal-dir`, although the restored store has no folder of etcd.
+/// etcd's segments remain in `--wal-dir` after a restore. They must not keep a new keyspace from
+/// starting there, although the restored store no longer shows that it came from etcd.
 #[test]
 fn a_restored_store_can_add_a_keyspace_beside_etcds_segments() {
     let (harness, wal) = (Harness::new("segments"), "--wal-dir=wal");

@@ -64,8 +64,8 @@ fn a_reset_that_was_written_for_etcd_gets_a_warning_that_says_what_to_delete() {
     assert!(!harness.start(&[WAL, OWN]).holds("key", "old"));
 }
 
-/// `kubeadm reset` empties the directory while the removed member still saves its list, and
-/// `kubeadm join` refuses one that is not empty.
+/// A removed member must not create files in its emptied data directory. `kubeadm reset` empties it
+/// while the member still saves its member list, and `kubeadm join` refuses one that is not empty.
 #[test]
 fn a_removed_member_leaves_its_emptied_directory_empty() {
     let (site, [a, _b, mut c]) = Site::with_cluster("emptied");
@@ -75,7 +75,8 @@ fn a_removed_member_leaves_its_emptied_directory_empty() {
     site.hosts[2].shell("rmdir data");
 }
 
-/// A migration would move the store down, and the corrected start would then find none.
+/// `--data-dir=data/member` is refused. Taken for an old layout, it would be migrated one level
+/// down, and a start with the right path would then find no store.
 #[test]
 fn member_is_not_taken_for_a_data_directory() {
     let harness = with_data("member-as-data-dir", &[]);
@@ -106,7 +107,8 @@ fn a_store_that_is_one_level_too_deep_is_not_replaced_by_an_empty_one() {
     }
 }
 
-/// An earlier release must open the directory until this one is about to write to it.
+/// Other commands and a start that cannot bind do not migrate the directory, so an earlier release
+/// can still open it until this one is about to write to it.
 #[test]
 fn a_start_that_has_bound_its_ports_migrates() {
     for (flags, layout) in [(&[][..], 1), (&[WAL], 2), (&["--wal-dir=data/member/wal"], 5)] {
@@ -175,7 +177,8 @@ fn paths_of_earlier_layouts_still_resolve() {
     assert_keyspace_holds(restored, "old");
 }
 
-/// The recipe for a restore was followed on a directory that has not been migrated.
+/// The operator has swapped a restored `member/` into a directory that still has its store in the
+/// old layout. The start must refuse instead of ignoring the restore.
 #[test]
 fn a_second_store_beside_an_earlier_layout_is_not_ignored() {
     let harness = with_data("two-stores", &[]);
@@ -190,7 +193,8 @@ fn a_second_store_beside_an_earlier_layout_is_not_ignored() {
     harness.shell("grep -rq ruined data/member/set-aside-1/keyspaces");
 }
 
-/// An earlier release has served its store beside a folder of etcd.
+/// An earlier release has served its store beside etcd's old `member/`. The migration sets that
+/// folder aside, and serves the store.
 #[test]
 fn an_outdated_folder_of_etcd_is_set_aside() {
     let harness = with_data("outdated-etcd", &[]);
@@ -262,7 +266,9 @@ fn an_interrupted_swap_is_continued() {
     }
 }
 
-/// An empty data directory may be a disk that is not mounted, and a WAL may be another server's.
+/// A start does not set a separate WAL or keyspace directory aside unless its store was clearly
+/// replaced. An empty data directory may be a disk that is not mounted, and a WAL may be another
+/// server's.
 #[test]
 fn files_outside_stay_in_place_without_proof_that_they_are_replaced() {
     let harness = with_data("no-proof", &[WAL, OWN]);
@@ -283,7 +289,8 @@ fn files_outside_stay_in_place_without_proof_that_they_are_replaced() {
     assert_refused(&harness, &[OWN], "belongs to another store");
 }
 
-/// Such a copy has no WAL, so serving the one that is there would ignore the restore.
+/// An earlier copy of `member/` is put back, and is refused. It has no WAL of its own, and serving
+/// it with the newer separate WAL would silently undo the restore.
 #[test]
 fn an_earlier_copy_of_member_does_not_get_the_newer_wal() {
     let harness = with_data("earlier-copy", &[WAL]);
@@ -312,7 +319,8 @@ fn a_restore_may_replace_a_deleted_member() {
     assert_serves(&harness, &[], "old");
 }
 
-/// The second attempt must not take the WAL of the store before for its own leftover.
+/// A restore is repeated after it was killed. It must not take the previous store's WAL for its own
+/// leftover, and delete it.
 #[test]
 fn a_repeated_restore_keeps_the_wal_of_a_store_that_was_moved_away() {
     let harness = with_data("repeated-restore", &[WAL]);
@@ -325,7 +333,8 @@ fn a_repeated_restore_keeps_the_wal_of_a_store_that_was_moved_away() {
     assert_serves(&harness, &[WAL], "ruined");
 }
 
-/// A member that was added starts without its data volume. Its join fails, and the volume returns.
+/// A joining member was started without its data volume, which set its WAL and keyspace directory
+/// aside. When the volume returns, the refusal says how to bring them back.
 #[test]
 fn a_failed_join_leaves_a_way_back_to_the_files_outside() {
     let harness = with_data("failed-join", &[WAL, OWN]);

@@ -17,7 +17,8 @@ fn a_rolling_restart_adds_and_removes_unsafe_no_fsync() {
     for (more, values) in [(&["--unsafe-no-fsync"][..], ["a", "b", "c"]), (&[], ["d", "e", "f"])] {
         for (index, value) in values.into_iter().enumerate() {
             servers[index].terminate();
-            // The first round stops safe members. Only the first of them has had no unsafe peer.
+            // A member warns of a peer in a less safe mode. That happens only in the first round,
+            // and not on the first member, which is stopped before any peer is unsafe.
             let has_warned = !more.is_empty() && index > 0;
             for keyspace in ["default", "events"] {
                 let count = warnings(&servers[index], keyspace);
@@ -33,7 +34,8 @@ fn a_rolling_restart_adds_and_removes_unsafe_no_fsync() {
     }
 }
 
-/// The others go on without it, and its log says why.
+/// A member in memory mode cannot connect to members with a WAL. They go on without it, and its log
+/// says why.
 #[test]
 fn a_member_in_memory_mode_stays_apart() {
     let all = &harnesses("modes-memory");

@@ -128,7 +128,8 @@ fn siblings_and_stores_that_were_moved_aside_stop_no_start() {
     harness.start(&["--data-dir=data/memory", "--fsync=memory"]).put("key", "new");
 }
 
-/// The data directory is a mount point, so the operator has moved the store into a folder in it.
+/// A member joins a cluster although an old store is in a subfolder of its data directory. The
+/// operator has moved it there because the data directory is a mount point.
 #[test]
 fn a_member_joins_beside_a_store() {
     let all = cluster::harnesses("joins-beside");

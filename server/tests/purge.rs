@@ -14,8 +14,9 @@ fn resident_pages() -> u64 {
 
 static KEEPS: AtomicBool = AtomicBool::new(true);
 
-/// Returning memory to the OS is slow. A shard that did it after a compaction would stall its
-/// calls. While the memory is to be kept, the allocator does not return it by itself either.
+/// Returning memory to the OS is slow, so a background thread does it: a shard would stall its
+/// calls after a compaction. While the callback asks to keep the memory, the allocator does not
+/// return it by itself either.
 #[test]
 fn freed_memory_is_kept_on_request_and_then_returned_by_the_background_thread() {
     let (sender, rounds) = mpsc::channel();

@@ -258,7 +258,8 @@ fn unusable_inherited_sockets_are_refused() {
     }
 }
 
-/// A connection stays on the home shard beside an idle one, but not beside one that is in use.
+/// With spare shards, a new connection stays on the home shard if the one there is idle, but not if
+/// it is in use.
 #[test]
 fn only_a_lone_unix_client_stays_on_a_home_shard_with_spare_shards() {
     let harness = Harness::new("lone-client");

@@ -145,7 +145,8 @@ fn pause_when_idle(server: &Server, peers: [&Server; 2]) {
 fn wait_until_proposed(server: &Server) {
     // This gauge also counts a proposal that is still queued, for which no WAL write has begun.
     wait_until(server, PENDING, |metrics| value(metrics, PENDING) > 0.0);
-    // No metric shows that a follower has forwarded it, but these calls give the replica its turn.
+    // No metric shows that a follower has forwarded the write, but these calls give its replica
+    // time to do so.
     if leads(server) {
         let uncommitted = "ringbolt_log_durable_lag_entries";
         wait_until(server, uncommitted, |metrics| value(metrics, uncommitted) > 0.0);
@@ -197,7 +198,8 @@ fn longest_stages(server: &Server) -> Vec<(&str, &'static str)> {
     all
 }
 
-/// The calls time out while the member still has its leader, and the handlers end much later.
+/// The calls reach their deadline while the member still has its leader, long before their handlers
+/// end. Their wait must still be attributed to the right stage.
 #[test]
 fn calls_that_time_out_without_a_quorum_show_where_they_have_waited() {
     let all = harnesses("stages-timeout");

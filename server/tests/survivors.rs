@@ -109,7 +109,8 @@ fn a_wal_that_returns_after_a_repair_still_has_its_writes() {
     assert!(harness.start(&[WAL]).holds("again", "works"));
 }
 
-/// After a further checkpoint, the returned WAL looks like a damaged one.
+/// A lost WAL is replaced by `recover`, and returns after a further checkpoint. It then looks
+/// damaged, but `recover` must refuse it as outdated and leave it unchanged.
 #[test]
 fn a_wal_that_returns_late_is_not_repaired() {
     let harness = with_checkpoint("returned-late", &[WAL]);
@@ -143,7 +144,8 @@ fn a_snapshot_warns_of_an_outdated_wal() {
     assert!(harness.start(&[WAL]).holds("late", "second value"));
 }
 
-/// The server is killed, so the manifest of the copy can equal that of the original.
+/// A copy of the WAL that lacks writes is refused or gets a warning, even if its manifest equals
+/// that of the original, as it can after a kill.
 #[test]
 fn a_copy_of_the_wal_that_lacks_writes_is_not_used_silently() {
     let harness = Harness::new("stale-copy");
@@ -170,7 +172,7 @@ fn an_outdated_wal_is_known_at_other_paths() {
     harness.shell("rm -r wal && mv early wal");
     let error = offline::read_store(&harness.path.join("data"), None).expect_err("a refusal");
     assert!(error.contains("is an outdated copy"), "{error}");
-    // A copy, because this process keeps the lock.
+    // Go on with a copy, because this test process still holds the lock of `data`.
     harness.shell("cp -a data moved && rm -r data && mv wal early");
     let recover = "ringbolt recover --accept-loss --directory=moved/member/keyspaces/default";
     let advice = "outdated copy.*--wal-dir early/default --accept-loss";
@@ -210,7 +212,8 @@ fn without_the_manifest_a_loss_has_no_bound() {
     );
 }
 
-/// The default keyspace has no checkpoint, and so has nothing left.
+/// The WALs of two keyspaces are lost. The one with a checkpoint is recovered. The default keyspace
+/// has none, and so has nothing left and is moved away.
 #[test]
 fn each_keyspace_of_a_dead_disk_gets_its_own_step() {
     let (harness, flags) = (Harness::new("keyspaces"), [WAL, EVENTS]);
@@ -246,7 +249,8 @@ fn the_last_member_of_a_cluster_is_forced_from_its_checkpoint() {
 #[test]
 fn recover_mends_each_damage_to_the_wal() {
     let harness = with_checkpoint("damaged", &[]);
-    // The released segments still lead up to the first checkpoint.
+    // The checkpoint is lost, but the segments that it has made obsolete still hold everything up
+    // to it.
     harness.shell(&format!("cp -a data whole && rm {DEFAULT}/*.checkpoint"));
     recover(&harness, &[], "expected a checkpoint");
     assert!(harness.start(&[]).holds("late", "second value"));
@@ -330,8 +334,9 @@ fn a_wal_that_another_process_has_locked() {
     assert!(harness.start(&[]).holds("key", "first value"));
 }
 
-/// Copies the store that `folder` has the WAL of to `copy`. `between` runs before the files whose
-/// names end in `last`, which were listed before it.
+/// Copies a running store to `copy`, as a slow backup would. `between` runs in the middle, and the
+/// files in the WAL's `folder` whose names end in `last` are read after it, although they were
+/// listed before.
 fn copy(harness: &Harness, folder: &str, last: &str, between: impl FnOnce()) {
     await_prepared_segment(harness, folder);
     harness.shell("mkdir copy && { cp -r data wal copy || test -d copy/data; }");
@@ -363,8 +368,9 @@ fn write_and_idle(harness: &Harness, server: &Server, folder: &str) {
             fs::read(harness.path.join(root).join(folder).join("mark")).expect("a manifest");
         u64::from_le_bytes(bytes[88..96].try_into().expect("8 bytes"))
     };
-    // More batches than the copy can have beyond its own watermark. A follower that lags joins
-    // several puts in one batch, so they may have to be repeated.
+    // Write until the manifest's watermark (the last durable batch) is beyond any batch that the
+    // copy can have. A follower that lags joins several puts in one batch, so they may have to be
+    // repeated.
     let is_recorded = |poll| {
         if poll % 100 == 0 {
             (0..50).for_each(|_| server.put("late", "second value"));
@@ -433,7 +439,9 @@ fn a_cluster_starts_from_copies_of_its_running_members() {
     }
 }
 
-/// The older files still hold every write, but nothing shows that a writer overtook the copying.
+/// A copy of a stopped member that lacks its checkpoint is refused. Its older files still hold
+/// every write, but nothing shows that it was taken from a running member, which would explain the
+/// gap.
 #[test]
 fn a_copy_of_a_dead_member_without_its_checkpoint_is_refused() {
     let harness = with_checkpoint("no-checkpoint", &[]);
@@ -454,7 +462,9 @@ fn a_copy_that_began_during_a_checkpoint_starts() {
     assert!(server.count(TRIMMED) == 1 && server.holds("late", "second value"));
 }
 
-/// Segments that were read last may have all that a dead member's have, and so prove nothing.
+/// A checkpoint is written while the store is being copied, and the copy still has the earlier
+/// writes. If the segments were read last, it may look like a stopped member's copy without its
+/// checkpoint, and then needs `recover`.
 #[test]
 fn a_copy_across_a_checkpoint_keeps_the_earlier_writes() {
     for last in ["mark", ".wal"] {

@@ -170,7 +170,7 @@ fn a_repeated_warning_is_left_out() {
     (0..100).for_each(|_| put());
     kill_process(pid_in(&dir, "pid"), Signal::HUP).unwrap();
     let screen = terminal.expect("received SIGHUP");
-    // The calls may fall into two periods.
+    // The limit on repeated warnings applies per period, and the calls may fall into two.
     let count = screen.matches("warning: a request was slow (").count();
     assert!((10..=11).contains(&count) && screen.contains("were left out"), "{screen}");
     put();
@@ -243,7 +243,8 @@ fn a_hang_up_may_come_before_the_terminal_closes() {
     await_log(&dir, "closed etcd server");
 }
 
-/// An operator renews a certificate, reloads, and logs out at once.
+/// An operator renews a certificate, reloads with SIGHUP, and logs out at once. The server must not
+/// take that SIGHUP for the closing of its terminal.
 #[test]
 fn a_server_in_the_background_survives_a_reload_before_the_logout() {
     if terminal::is_missing() {
@@ -304,7 +305,8 @@ fn a_local_cluster_survives_its_leader_and_ends_with_its_terminal() {
     first.expect("\n\n");
     first.press(CTRL_C);
     first.expect("stopped; the data stays");
-    // The members would look for each other at their old ports for ever.
+    // Other ports are refused, because the members would look for each other at their old ports for
+    // ever.
     Terminal::run(&dir, &format!("BASE_PORT=4379 {line}")).expect("must keep its ports");
     let mut terminal = Terminal::run(&dir, &line);
     let screen = terminal.expect("\n\n");

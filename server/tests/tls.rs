@@ -200,7 +200,8 @@ fn probes_pass_idle_clients() {
     }
 }
 
-/// The server's certificate has only the name `localhost`.
+/// A tool checks the chain and the name as its flags ask. The server's certificate has only the
+/// name `localhost`.
 #[test]
 fn a_tool_checks_what_its_flags_ask_for() {
     use ServerCheck::{Chain, ChainAndName, Nothing};

@@ -70,7 +70,8 @@ fn a_forced_copy_of_a_single_member_grows_by_itself() {
     assert_eq!(forced.count(IS_COPY), 0);
 }
 
-/// The update goes through the moved member itself, once that serves.
+/// A member whose directory has moved to a new address serves there before `member update`, so the
+/// update can be made through that member itself.
 #[test]
 fn a_member_serves_at_a_new_address_before_member_update() {
     let (site, [a, mut b, _c]) = Site::with_cluster("moved");
@@ -85,7 +86,8 @@ fn a_member_serves_at_a_new_address_before_member_update() {
     assert_eq!(b.id_at(3), after(&advice, "etcdctl member update "));
 }
 
-/// The two cannot dial each other, and each has the other's old address.
+/// Two members move, and each one's old URL now leads to the other, so they cannot dial each other.
+/// The cluster still takes writes.
 #[test]
 fn two_new_addresses_do_not_cost_the_quorum() {
     let (site, [a, b, mut c]) = Site::with_cluster("two-moved");
@@ -129,7 +131,8 @@ fn a_copy_that_cannot_reach_its_original_is_forced_as_the_refusal_says() {
     assert_undisturbed(servers);
 }
 
-/// The originals are lost, and their names now lead to the copies, as to pods with new addresses.
+/// Copies are refused while the originals run. Then the originals are lost and their URLs lead to
+/// the copies, as to pods with new addresses, and the copies become the members.
 #[test]
 fn copies_are_members_once_they_answer_at_the_urls() {
     let (site, originals) = with_copies("renamed");
@@ -140,7 +143,8 @@ fn copies_are_members_once_they_answer_at_the_urls() {
     copies.map(Server::ready).iter_mut().for_each(|copy| copy.assert_keys(&["old"]));
 }
 
-/// A cloned machine resolves its own name to itself.
+/// A cloned machine resolves the member's name to itself, so it does not notice that it is a copy.
+/// The peers still keep their connections to the original.
 #[test]
 fn a_clone_that_reaches_itself_displaces_no_link() {
     let (site, [mut a, b, c]) = with_copies("clone");
@@ -155,8 +159,8 @@ fn a_clone_that_reaches_itself_displaces_no_link() {
     assert_never_linked(clone);
 }
 
-/// The third member lacks a write, and has no link yet when the clone greets it. The two would be
-/// a quorum.
+/// The third member lacks a write, and is not yet connected to the real member when the clone dials
+/// it. It must not accept the clone, because the two would be a quorum without that write.
 #[test]
 fn a_clone_wins_no_link_of_a_peer_that_starts() {
     let (site, [mut a, b, c]) = with_copies("race");
@@ -185,7 +189,8 @@ fn members_link_if_either_can_dial() {
     }
 }
 
-/// Not even the member reaches its URL, as behind a proxy that has died.
+/// A member restarts and serves although nobody reaches its peer URL, not even itself, as behind a
+/// proxy that has died.
 #[test]
 fn a_member_restarts_while_the_way_to_it_is_cut() {
     let (site, [a, _b, _c]) = Site::with_cluster("cut");
@@ -194,7 +199,9 @@ fn a_member_restarts_while_the_way_to_it_is_cut() {
     site.spawn(0, &[]).ready().assert_keys(&["old"]);
 }
 
-/// The member has moved behind its URL, and taken a write that the third member lacks.
+/// Member 0 has moved to another machine behind the same URL, and taken a write that the third
+/// member lacks. Its old directory was marked as a copy, and must not form a quorum with the third
+/// member while the others are down.
 #[test]
 fn a_marked_directory_forms_no_quorum_while_the_member_is_down() {
     let (site, servers) = Site::with_cluster("left");
@@ -212,8 +219,9 @@ fn a_marked_directory_forms_no_quorum_while_the_member_is_down() {
     c.ready().assert_keys(&["new", "old"]);
 }
 
-/// The third member has missed the update, so it dials the old machine and ends its mark. The two
-/// were a quorum without the last write, and kept the real member out.
+/// The third member has missed a `member update`, so it dials the old machine, which thereby loses
+/// its mark as a copy. The two must not form a quorum without the last write, and keep the real
+/// member out.
 #[test]
 fn an_outdated_member_list_brings_no_old_machine_back() {
     let (site, [a, b, c]) = Site::with_cluster("outdated");
@@ -255,8 +263,9 @@ fn an_original_that_cannot_recover_yet_stops_no_quorum() {
     a.ready().assert_keys(&["new", "old", "with"]);
 }
 
-/// Only the refused run can tell that the other two lack a write. They are slow to campaign here,
-/// so that it greets them first.
+/// The original member 0 and member 2 lack a write that only the moved member 0, whose connection
+/// they refuse, can tell them of. The original must then not vote. They are slow to campaign here,
+/// so that the moved member dials them first.
 #[test]
 fn an_original_that_lacks_what_a_refused_run_holds_does_not_vote() {
     let (site, [_moved, b]) = moved_without_update("outrun");
@@ -267,7 +276,8 @@ fn an_original_that_lacks_what_a_refused_run_holds_does_not_vote() {
     site.start([1, 2], &[])[1].assert_keys(&["new", "old"]);
 }
 
-/// All URLs are updated first, so a moved member can dial none of those that have not moved.
+/// All members move, one by one. All URLs are updated first, so a moved member can dial none of
+/// those that have not moved.
 #[test]
 fn all_members_change_their_addresses() {
     let (site, servers) = Site::with_cluster("addresses");

@@ -23,7 +23,7 @@ fn a_flag_that_was_used_is_ignored_until_its_file_is_deleted() {
     let file = after(&advice, "delete the file ");
     a.await_mention(&format!("acts only once. To force again, delete the file {file} "));
     drop(a);
-    // As release 0.2.0 leaves the directory.
+    // Leave the directory as release 0.2.0 does, without these records.
     site.hosts[0].shell(&format!("rm {DEFAULT}/members.*"));
     let mut a = site.spawn(0, &[FORCE]);
     a.said(IGNORED, "advice");
@@ -49,7 +49,8 @@ fn a_flag_that_all_members_have_from_their_first_start_is_ignored() {
     c.assert_keys(&["old"]);
 }
 
-/// The supervisor starts the member again when its peers happen to be down.
+/// `--force-new-cluster` is refused while the peers run. A supervisor then starts the member again
+/// with the flag when they happen to be down, and it must be ignored.
 #[test]
 fn a_flag_that_was_refused_counts_again_only_after_a_start_without_it() {
     let (site, [a, mut b, c]) = Site::with_cluster("refused");
@@ -77,7 +78,9 @@ fn a_member_without_its_member_list_asks_the_peers_that_its_wal_names() {
     site.spawn(0, &[FORCE]).ready().assert_keys(&["new", "old"]);
 }
 
-/// No record can be left on a volume that is missing.
+/// A forced start fails because its volume is missing, so it cannot record that the flag was used,
+/// and warns instead. When the flag later forces the member by mistake, the other two can go on
+/// without it.
 #[test]
 fn a_flag_that_outlasts_a_failed_start_is_named_and_its_force_is_taken_back() {
     let (site, [a, mut b, c]) = Site::with_cluster("outlasts");
@@ -114,7 +117,7 @@ fn the_member_that_has_committed_more_is_the_one_to_force() {
     );
     drop(b);
     let mut behind = site.spawn(0, &[]);
-    // No keyspace dials before `default` has started.
+    // This line shows that `default` has started, because no keyspace dials before that.
     assert!(behind.read_until("cannot reach peer"));
     let [mut b] = site.start([1], &[FORCE]);
     b.assert_keys(&["new", "old"]);

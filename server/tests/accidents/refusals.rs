@@ -17,8 +17,9 @@ fn assert_unharmed(servers: &mut [&mut Server], keys: &[&'static str], names: &[
     }
 }
 
-/// It may have voted and acknowledged writes, so it cannot return under its old id, whichever state
-/// it claims. The steps pass the strict check of membership changes.
+/// A member that has lost its data may have voted and acknowledged writes, so it cannot return
+/// under its old id, with either `--initial-cluster-state`. The advised steps work under
+/// `--strict-reconfig-check`.
 #[test]
 fn an_emptied_member_gets_its_volume_or_is_replaced() {
     let site = Site::new("emptied");
@@ -146,7 +147,7 @@ fn the_emptied_founder_of_a_grown_cluster_gets_its_volume() {
     site.refusal(0, &[&alone], &[COUNTED]);
 
     let _others = site.start([1, 2], &[]);
-    // One that other hosts can reach serves no request before that.
+    // A founder whose peer port other hosts can reach is refused before it serves any request.
     site.hosts[0].shell("rm -r data");
     let mut founder = site.spawn(0, &[&alone, "--listen-peer-urls=unix://p.sock,http://0.0.0.0:0"]);
     assert_eq!(founder.exit_code(), Some(1));
@@ -155,7 +156,8 @@ fn the_emptied_founder_of_a_grown_cluster_gets_its_volume() {
     site.spawn(0, &[&alone]).ready().assert_keys(&["new", "old"]);
 }
 
-/// The emptied member's `--initial-cluster` names only itself.
+/// An emptied member whose `--initial-cluster` names only itself founds a new store, but is refused
+/// because the old cluster still counts it as a member. It can be forced or replaced.
 #[test]
 fn a_founder_that_a_cluster_counts_keeps_its_store_or_is_replaced() {
     let (site, [a, mut b, _c]) = Site::with_cluster("counted");
@@ -170,7 +172,8 @@ fn a_founder_that_a_cluster_counts_keeps_its_store_or_is_replaced() {
     site.join(0, &b, 1).assert_keys(&["old"]);
 }
 
-/// Members of the old cluster still dial the addresses, and mean the same names.
+/// An emptied member with another cluster token starts a separate cluster, although members of the
+/// old one still dial its address under the same member name.
 #[test]
 fn another_token_makes_another_cluster() {
     let (site, [a, mut b, _c]) = Site::with_cluster("token");

@@ -76,7 +76,8 @@ fn a_second_store_is_not_told_to_take_the_directories_of_the_first() {
     assert!(start_own(&harness, &[OWN]).holds("key", "own"));
 }
 
-/// Each start begins a term. The one after an undo or the loss of the WAL converts again.
+/// Each start begins a new term. A start after an undo or after the loss of etcd's WAL converts
+/// again, and must still get a higher term than before.
 #[test]
 fn no_move_lowers_the_term_of_a_single_member() {
     let harness = Harness::new("undo-term");
@@ -154,7 +155,8 @@ fn a_directory_in_use() {
             drop(other);
             assert_serves(&harness, &[]);
         });
-        // A successor has ports of its own, and waits for longer than a duplicate.
+        // A successor, as in a rolling update, has ports of its own. So it keeps waiting for the
+        // lock, whereas a second start with the same ports gives up.
         scope.spawn(|| {
             let harness = with_data("successor", &[]);
             let mut old = harness.start(&[]);
@@ -269,7 +271,8 @@ fn an_earlier_copy_of_the_data_directory_adopts_its_wal() {
     let harness = with_data("earlier", &[WAL]);
     harness.shell(&format!("cp {DEFAULT}/wal-dir ."));
     harness.start(&[WAL]).put("key", "later");
-    // A start may write a checkpoint, so only the record goes back.
+    // Simulate an earlier copy by putting back only the old record, because a start may have
+    // written a checkpoint.
     harness.shell(&format!("mv wal-dir {DEFAULT}"));
     follow(&harness, &assert_refused(&harness, &[WAL], "is an earlier copy"));
     assert!(harness.start(&[WAL]).holds("key", "later"));

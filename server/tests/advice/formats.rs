@@ -22,7 +22,8 @@ fn with_copy(name: &str) -> Harness {
     harness
 }
 
-/// Flips a bit at `offset` in each header that begins a block with `magic`, and mends its checksum.
+/// Flips a bit at `offset` in each header that begins a block with `magic`, and recomputes its
+/// checksum.
 fn flip_in_headers(harness: &Harness, (magic, size): (&str, usize), offset: usize) {
     for file in fs::read_dir(harness.path.join(DEFAULT)).expect("a folder").flatten() {
         let mut bytes = fs::read(file.path()).expect("a file");
@@ -85,8 +86,8 @@ fn the_wal_of_another_member() {
     assert_serves(&harness, &[]);
 }
 
-/// One run that appends an empty entry of `kind` to a small segment, and is killed. Returns false
-/// if the segment list is full.
+/// Opens the WAL with small segments, appends an empty entry of `kind`, and ends as if killed.
+/// Returns false if the segment list is full.
 fn short_run(harness: &Harness, kind: u8) -> bool {
     let directory = harness.path.join(DEFAULT);
     let config = WalConfig {

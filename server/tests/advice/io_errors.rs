@@ -1,4 +1,4 @@
-//! Files that may not be opened, and system calls that fail until the disk is mended.
+//! Files that may not be opened, and system calls that fail until the disk is repaired.
 
 use ringbolt_test_support::skip;
 use rustix::process::geteuid;
@@ -63,8 +63,9 @@ fn a_file_in_the_place_of_a_folder() {
     }
 }
 
-/// Makes the calls whose names begin with `call` fail: first all, then from ever later ones of each
-/// thread on, until the start succeeds. With `path`, only the calls on that file fail.
+/// Starts the server repeatedly while the system calls whose names begin with `call` fail: first
+/// all of them, then all from each thread's second on, and so on until the start succeeds. With
+/// `path`, only the calls on that file fail.
 fn fail_each(harness: &mut Harness, call: &str, path: Option<&str>) {
     let only = path.map(|path| format!("-P{}", harness.path.join(path).display()));
     let (only, mut first) = (only.unwrap_or_default(), 1);

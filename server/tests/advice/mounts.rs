@@ -19,7 +19,8 @@ use crate::support::{Call, Harness};
 /// Puts `data` on a file system of its own.
 const OWN_DISK: &str = "mv data old && mkdir data && mount -t tmpfs none data && cp -a old/. data";
 
-/// The command that leaves `kib` free there. A user namespace rejects the mount's own options.
+/// The command that resizes that file system to leave `kib` free. It ignores the mount's own
+/// options, which a user namespace rejects.
 fn resize(kib: u64) -> String {
     format!(
         "mount --options-mode=ignore -o remount,size=$(($(du -sk data | cut -f1) + {kib}))k data"
@@ -130,7 +131,8 @@ fn a_full_disk_at_the_first_start() {
     assert_serves(&harness, &[]);
 }
 
-/// The size that the refusal asks for is enough.
+/// A conversion on a full disk is refused, and succeeds with the free space that the refusal asks
+/// for.
 #[test]
 fn a_full_disk_at_a_conversion() {
     let mut harness = with_etcd("full-etcd", "true");
@@ -147,7 +149,8 @@ fn a_full_disk_at_a_conversion() {
 fn a_full_disk_at_a_repair_from_the_peers() {
     let (mut site, [_a, _b, mut c]) = Site::with_cluster("full-member");
     c.terminate();
-    // A start saves a `members` file that lags the log, which the full disk would refuse first.
+    // Restart once to bring the `members` file up to date. Otherwise the start on the full disk
+    // would fail on saving that file, before the repair.
     site.spawn(2, &[]).ready().terminate();
     let Some(_namespace) = Namespace::enter(&mut site.hosts[2]) else { return };
     let host = &site.hosts[2];
@@ -161,7 +164,8 @@ fn a_full_disk_at_a_repair_from_the_peers() {
     }
 }
 
-/// The size that the refusal asks for is enough.
+/// A conversion with too little memory is refused, and succeeds with the amount that the refusal
+/// asks for.
 #[test]
 fn too_little_memory_for_a_conversion() {
     let mut harness = with_etcd("memory", "echo MemTotal: 16384 kB > meminfo");

@@ -55,7 +55,8 @@ fn a_store_that_is_moved_away_during_the_start() {
     harness.shell("rmdir data");
 }
 
-/// The file `snap` is then in the way of etcd's database, and must stay there.
+/// Another process converts the directory during this start. Its file `snap` then keeps this start
+/// from opening etcd's database, and must stay there.
 #[test]
 fn a_store_that_is_converted_during_the_start() {
     if skip::lacks_strace() {

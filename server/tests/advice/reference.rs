@@ -1,5 +1,6 @@
-//! Generates `docs/reference/refusals.md`, and holds its rows to the messages in both directions:
-//! the product has the words of each row, and each refusal that these tests cause has a row.
+//! Generates `docs/reference/refusals.md`, and checks its rows against the messages in both
+//! directions: the source code has the words of each row, and each refusal that these tests cause
+//! has a row.
 
 use std::path::Path;
 use std::{fs, io};

@@ -1,5 +1,5 @@
-//! Crowds of clients neither get a member killed in a real control group of 128 MiB, nor raise
-//! NOSPACE. The suite `memory` runs these tests, as root and with the server in `OURS`.
+//! Large numbers of clients neither get a member killed in a real control group of 128 MiB, nor
+//! raise NOSPACE. The suite `memory` runs these tests, as root and with the server in `OURS`.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -136,7 +136,9 @@ fn a_thousand_readers_of_a_full_store_take_turns() {
     member.assert_within_limit("readers");
 }
 
-/// Each connection has one call, whose response is known only once the write is applied.
+/// Thousands of failing transactions arrive at once through the gateway, each on its own
+/// connection. Their large responses are known only once they are applied, and must stay within the
+/// memory limit.
 #[test]
 fn conflicts_through_the_gateway_wait_for_memory() {
     let member = Member::start("gateway-conflicts");
@@ -148,7 +150,8 @@ fn conflicts_through_the_gateway_wait_for_memory() {
     let request = format!("{head}\r\n\r\n{body}");
     for _ in 0..3 {
         let mut crowd = member.crowd(3000, &[]);
-        // The server must find all requests at once, and the clients must take little.
+        // Pause the server so that it finds all requests at once, and let the clients receive only
+        // little.
         member.server.signal(Signal::STOP);
         for socket in &mut crowd {
             set_socket_recv_buffer_size(&*socket, 4096).expect("a socket");
@@ -163,7 +166,8 @@ fn conflicts_through_the_gateway_wait_for_memory() {
     }
 }
 
-/// An evicted client returns at once, so evicting what was admitted would never end.
+/// Idle connections that the server has admitted are not evicted later. An evicted client
+/// reconnects at once, so that would never end.
 #[test]
 fn idle_clients_that_were_admitted_are_not_evicted() {
     let member = Member::start("admitted");

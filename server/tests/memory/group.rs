@@ -58,7 +58,8 @@ impl Drop for Group {
         if std::thread::panicking() {
             eprintln!("{}: {} killed at the limit", self.path.display(), self.kills());
         }
-        // The kernel's workers of a ring end after their process.
+        // Retry, because the kernel's io_uring workers end after their process and keep the group
+        // busy.
         for _ in (0..50).take_while(|_| fs::remove_dir(&self.path).is_err()) {
             std::thread::sleep(Duration::from_millis(100));
         }

@@ -110,7 +110,8 @@ fn save_and_restore(from: &Member, name: &str, mib: u64, keys: usize) {
     check("restored", &restored, keys);
 }
 
-/// The response and a watcher on each member must have every value. Returns the revision.
+/// Deletes `keys`, and checks that the response and a watcher on each member get every previous
+/// value. Returns the revision.
 fn delete_watched(members: &[Member], load: &Load, keys: Range<usize>) -> i64 {
     let watchers: Vec<_> = members.iter().map(|it| load::watch(it.server(), &keys, 0)).collect();
     let deleted: DeleteRangeResponse =
@@ -130,7 +131,8 @@ fn fill(server: &Server, load: &Load, first: usize) -> usize {
     end
 }
 
-/// The manual's steps after a delete. A member that has not restarted may clear the alarm first.
+/// Compacts and disarms the alarms, as the manual advises after a delete. A member that has not
+/// restarted may have cleared the alarm already.
 fn clear_no_space(server: &Server, revision: i64) {
     server.call::<()>(Name::Compact, &CompactionRequest { revision, physical: true });
     let AlarmResponse { alarms, .. } = server.call(Name::Alarm, &());
@@ -185,7 +187,8 @@ fn live_at_the_limit(name: &str, count: usize, mib: u64, load: &Load) {
     check("recovered", &all, 0);
 }
 
-/// The list of keys is built whole, and must be refused where it does not fit.
+/// `LeaseTimeToLive` builds its list of keys in one piece, so it must be refused if that does not
+/// fit in memory.
 #[test]
 fn a_lease_with_long_keys_is_charged_for_them() {
     let mut all = [Member::new(Harness::new("long-keys"), "long-keys", 256, Vec::new())];
@@ -234,7 +237,7 @@ fn a_member_that_the_store_has_outgrown_waits_for_the_deletes() {
     check("caught up", &all, 0);
 }
 
-/// Returns a later revision, whose compaction also removes the tombstones.
+/// Deletes all keys. Returns a later revision, whose compaction also removes the tombstones.
 fn delete_all(server: &Server) -> i64 {
     let deleted: DeleteRangeResponse =
         server.call(Name::DeleteRange, &load::delete(&(0..KEYS_MAX)));

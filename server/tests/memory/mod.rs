@@ -22,8 +22,8 @@ use ringbolt_proto::mvccpb::KeyValue;
 use self::load::Load;
 use crate::support::{Call, Harness, PATIENCE};
 
-/// 40 MB overwrite one key. The history stays small, and so does a start that replays them all,
-/// after a kill and after a clean stop.
+/// One key is overwritten with 40 MB in total. The history stays small, and so does the memory of a
+/// start that replays all those writes, after a kill and after a clean stop.
 #[test]
 fn neither_the_history_nor_a_start_grows_with_the_wal() {
     let flags = [
@@ -73,8 +73,8 @@ fn a_sorted_list_may_exceed_an_explicit_budget() {
     assert!(kvs.is_sorted_by_key(|kv| -kv.mod_revision));
 }
 
-/// 60 MB of similar values, some larger than a chunk, take a fraction of that. Every kind of large
-/// response has them exactly, without the memory for building them at once.
+/// 60 MB of similar values, some larger than a chunk, are stored in a fraction of that. Every kind
+/// of large response returns them exactly, without the memory for building them all at once.
 #[test]
 fn shared_values_are_built_only_as_they_are_sent() {
     const KEYS: u32 = 1500;
@@ -136,8 +136,9 @@ fn shared_values_are_built_only_as_they_are_sent() {
     assert!(more < 25_000_000, "{more} bytes more for the responses");
 }
 
-/// The response outlasts a compaction that comes before its client reads. It takes little
-/// more than the tombstones, which have 56 bytes each; the key-values would have 96 more.
+/// A large delete with `prev_kv` takes little more memory than its tombstones of 56 bytes each;
+/// holding the key-values would take 96 more. Its response is complete even if a compaction comes
+/// before the client reads it.
 #[test]
 fn a_delete_holds_nothing_for_its_keys() {
     const KEYS: usize = 100_000;
@@ -164,7 +165,8 @@ fn a_delete_holds_nothing_for_its_keys() {
     assert!(more < 120 * KEYS as u64, "{more} bytes more for the delete");
 }
 
-/// Of 100 MB, every 16th value stays, which is one or more on each page of the allocator.
+/// Of 100 MB, all but every 16th value are deleted, which leaves one or more on each page of the
+/// allocator. Most of the memory must still be returned.
 #[test]
 fn few_survivors_do_not_keep_the_memory_of_the_others() {
     const KEYS: usize = 8000;
@@ -203,7 +205,8 @@ fn a_full_quota_is_logged() {
     assert_eq!(server.count(RAISING), 1);
 }
 
-/// A store of 4 MB is rewritten under a quota of 7 MB, while a client has stopped reading.
+/// A store of 4 MB is rewritten under a quota of 7 MB, while a client that has stopped reading
+/// holds on to the old versions. Its read is ended and logged, and no write fails.
 #[test]
 fn a_stalled_reader_is_ended_and_named_before_the_quota_is_full() {
     const ENDING: &str = "ending a read that keeps compacted history, because writes need the room";

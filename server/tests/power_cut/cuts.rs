@@ -39,8 +39,9 @@ impl<'a> Recording<'a> {
         Recording::on(Disk::load(&harness.path), harness, step)
     }
 
-    /// The replay must end with the real files, so no kind of call is overlooked. A call that the
-    /// program's exit interrupts is not reported, and then the step is recorded again.
+    /// Records `step`, starting from the disk `before`. Replaying the calls must give the real
+    /// files, which proves that no kind of call is overlooked. strace misses a call that the
+    /// program's exit interrupts, so after a mismatch the step is recorded again.
     fn on(before: Disk, harness: &'a Harness, step: &'a dyn Fn()) -> Recording<'a> {
         let mut different = Vec::new();
         while different.len() < RECORDINGS_MAX {
@@ -103,8 +104,8 @@ impl<'a> Recording<'a> {
         Ok(count)
     }
 
-    /// Kills the step after each chosen call, and runs it again. Then cuts the power after
-    /// each call of that run, for as long as this can still lose the change.
+    /// Kills the step after each chosen call, and runs it again. Then cuts the power after each
+    /// call of that second run, for as long as the chosen call's change is still unsynced.
     pub fn cut_after_kills(
         &self,
         check: Check<'_>,

@@ -18,7 +18,7 @@ const ROOT: Inode = Inode::Folder(0);
 
 /// The files and folders below a directory. A folder has no content.
 pub type Image = BTreeMap<PathBuf, Option<Content>>;
-/// Changes, by their position on the disk.
+/// A set of changes, by their index in the disk's list of changes.
 pub type Changes = BTreeSet<usize>;
 
 /// The bytes of a file.
@@ -32,7 +32,7 @@ pub struct Content {
 /// Every change since the disk was empty.
 #[derive(Clone, Default)]
 pub struct Disk {
-    /// Each with the inodes that have to be synced before it is durable.
+    /// Each change, with the inodes that have to be synced before it is durable.
     changes: Vec<(Change, Vec<Inode>)>,
     /// The state with all of them, which a running program sees.
     cache: State,
@@ -57,7 +57,7 @@ enum Change {
 struct State {
     names: BTreeMap<Name, Inode>,
     contents: BTreeMap<Inode, Content>,
-    /// The position of each file's last change.
+    /// The index of each file's last change.
     modified: BTreeMap<Inode, usize>,
 }
 

@@ -173,7 +173,8 @@ impl Member {
     }
 }
 
-/// A separate WAL directory only adds calls, so the quick tier leaves the other place out.
+/// The places of the WAL to test. A separate WAL directory only adds calls, so the quick tier tests
+/// only that.
 fn wal_places() -> impl Iterator<Item = &'static str> {
     [SEPARATE].into_iter().chain(is_full_tier().then_some(INSIDE))
 }
@@ -260,7 +261,8 @@ fn swap() {
     member.cut_start("old");
 }
 
-/// The second start once took the folder for durable, and a cut lost the whole WAL with it.
+/// A killed start has created the WAL directory but not synced it. The next start must sync it, or
+/// a power cut would lose the whole WAL with it.
 #[test]
 fn a_wal_directory_that_a_killed_start_has_made_is_synced() {
     if skip::lacks_strace() {
@@ -273,7 +275,8 @@ fn a_wal_directory_that_a_killed_start_has_made_is_synced() {
     assert!(count.unwrap() > 0);
 }
 
-/// Takes the sync of a file, and those of a folder, out of a hand-back. No kill would show either.
+/// Tests the checker itself: removing the sync of a file, or those of a folder, from a recorded
+/// `convert --to-etcd` must make it fail. No kill would reveal either.
 #[test]
 fn a_missing_sync_is_found() {
     if skip::lacks_strace() {

@@ -40,7 +40,8 @@ fn dropped(server: &Server, reason: &str) -> usize {
     count.expect("the series")
 }
 
-/// The header blocks repeat, so that most of them come from the connection's cache.
+/// Each sampled call gets the parent span from its own `traceparent`. The header blocks repeat, so
+/// that most of them come from the connection's cache.
 #[test]
 fn each_sampled_call_is_a_child_of_its_own_parent_on_both_shards() {
     let harness = Harness::new("spans-parents");

@@ -216,7 +216,8 @@ impl Server {
         self.child.id()
     }
 
-    /// Sends a signal. Only for `STOP` it waits for the effect, which reaches the threads late.
+    /// Sends a signal. For `STOP` it also waits until the process has stopped, because the signal
+    /// reaches the threads with a delay.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).expect("the process exists");
         if signal == Signal::STOP {

@@ -48,7 +48,8 @@ impl Load {
         format!("{:?}, {}", self.method.name, self.what)
     }
 
-    /// A load whose requests fail by mistake would prove nothing.
+    /// Checks that the first request gets a response of the expected size, because a load whose
+    /// requests fail by mistake would prove nothing.
     pub fn assert_response(&self, server: &Server) {
         if self.response_bytes == 0 {
             return;
@@ -81,7 +82,8 @@ impl Load {
         Load { what, calls, requests, ..self.clone() }
     }
 
-    /// `request` returns the first key, which is whole or a patch, and has one chunk or many.
+    /// Loads for a `request` that returns the first key: with its value stored whole or as a patch,
+    /// and sent in one chunk or many.
     fn of_one_value(&self, request: &impl Message) -> Vec<Load> {
         let [medium, large] = [MEDIUM_BYTES, LARGE_BYTES].map(|it| self.returning(it, request));
         vec![
@@ -93,7 +95,7 @@ impl Load {
         ]
     }
 
-    /// `request` returns all keys.
+    /// Loads for a `request` that returns all keys.
     fn of_all_values(&self, request: &impl Message) -> Vec<Load> {
         let short = self.returning(MEDIUM_BYTES, request);
         let long = Load { calls: 500, ..self.returning(LARGE_BYTES, request) };
@@ -131,7 +133,8 @@ pub fn of(method: &'static Method) -> Vec<Load> {
     loads
 }
 
-/// The match has no default, so that a new method needs a decision about its responses.
+/// The loads that need a prepared store. The match has no default, so that a new method needs a
+/// decision about its responses.
 fn special(base: &Load) -> Vec<Load> {
     let all = RangeRequest { key: key(0), range_end: key(usize::MAX), ..RangeRequest::default() };
     let one = RangeRequest { key: key(0), ..RangeRequest::default() };
@@ -150,7 +153,8 @@ fn special(base: &Load) -> Vec<Load> {
         Name::Put => {
             let put =
                 PutRequest { key: key(0), ignore_value: true, prev_kv: true, ..Default::default() };
-            // Each of these puts stores the value again, which takes no memory only for a patch.
+            // Keep only the load with a patch: each of these puts stores the value again, which
+            // would take memory for a whole value.
             base.of_one_value(&put).drain(1..2).collect()
         }
         Name::DeleteRange => vec![deletes(base)],
@@ -216,7 +220,8 @@ fn log_readers(base: &Load) -> Vec<Load> {
 }
 
 fn waiters(base: &Load) -> Vec<Load> {
-    // Both requests begin with these fields. Each waiter reads the holder's value.
+    // `LockRequest` and `CampaignRequest` both begin with these fields. Each waiter reads the
+    // holder's value.
     let request = LockRequest { name: QUEUE.into(), lease: 0 }.encode_to_vec();
     let waiters = base.sending("", 500, vec![request]);
     vec![waiters.on("many waiters", random::<1, MEDIUM_BYTES>)]
@@ -257,7 +262,7 @@ fn transactions(base: &Load, one: RangeRequest, all: RangeRequest) -> Vec<Load> 
     let nest = |txn: &[u8], count| field(2, &field(4, txn)).repeat(count);
     let widest = nest(&nest(&nest(&[], 8), 30), 30);
     let too_wide = nest(&nest(&nest(&[], 100), 70), 70);
-    // The first field has the wrong wire type, so the server copies the others.
+    // The first field has the wrong wire type, so the server strips it, which copies the others.
     let stripped = [&[0x08, 0][..], &field(2, &[]).repeat(SWOLLEN_BYTES / 2)].concat();
     let others = vec![
         base.returning(MEDIUM_BYTES, &read).on("a read", random::<1, MEDIUM_BYTES>),

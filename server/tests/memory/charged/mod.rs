@@ -21,7 +21,8 @@ use self::loads::Load;
 use crate::support::{Harness, Server, raise_file_limit, server_path};
 
 const BUDGET_BYTES: u64 = 16 << 20;
-/// This covers the allocator's waste, the overdrafts and the copies of writes in the log.
+/// Allows for the allocator's waste, for reservations that are granted beyond the budget
+/// (overdrafts), and for the copies of writes in the log.
 const FACTOR: u64 = 4;
 
 #[test]

@@ -54,7 +54,7 @@ fn fill(
     all
 }
 
-/// The descriptors have no services, so this follows the names of the messages.
+/// The request message of `method`. The descriptors have no services, so it is found by name.
 fn request_type(method: &Method) -> MessageDescriptor {
     let pool = DescriptorPool::decode(ringbolt_proto::DESCRIPTORS).expect("valid descriptors");
     let (package, service) = method.service.rsplit_once('.').expect("a package");
