@@ -58,7 +58,7 @@ fn main() -> ExitCode {
     let words = subcommands_first(&Arguments::command(), std::env::args_os().collect());
     let arguments = match Arguments::try_parse_from(words) {
         Ok(arguments) => arguments,
-        // The error quotes an argument that clap cannot place.
+        // clap's error quotes an argument that it cannot place, which may be a URL with a password.
         Err(error) if error.use_stderr() && error.to_string().contains('@') => {
             eprint!("{}", hide_in_urls(&error.to_string()));
             return ExitCode::from(2);
@@ -79,7 +79,8 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             output::log(&error);
-            // clap cannot find this usage error, because a variable may give the other half.
+            // `--cert` without `--key`, or the reverse, is a usage error. clap cannot find it,
+            // because a variable may give the other half.
             if error == HALF_A_KEY_PAIR { ExitCode::from(2) } else { ExitCode::FAILURE }
         }
     }

@@ -21,7 +21,8 @@ pub const BUILT_IN: [(&str, &str); 5] = [
 /// The values of the server's `--fsync`, from the most durable to the least.
 pub const FSYNC_MODES: [&str; 3] = ["safe", "unsafe-no-fsync", "memory"];
 const FILE_BYTES_MAX: usize = 1024 * 1024;
-/// Settings that would make the statements on loss and RAM false.
+/// Settings that a profile must not have, because they would make the advice's statements on data
+/// loss and RAM false.
 const REFUSED_KEYS: [&str; 2] = ["unsafe-no-fsync", "keyspace"];
 
 /// One profile.
@@ -32,7 +33,8 @@ pub struct Profile {
     #[serde(skip)]
     pub name: String,
     pub summary: String,
-    /// The share of the machine's RAM that the server may use. A control group's limit is all its.
+    /// The share of the machine's RAM that the server may use. Under a control group's limit, it
+    /// may use all of that limit instead.
     pub memory_percent: u64,
     #[serde(default)]
     pub expects: Expectations,

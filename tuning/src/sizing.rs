@@ -8,7 +8,7 @@ pub const MIB: u64 = 1024 * 1024;
 const PROCESS_BYTES: u64 = 32 * MIB;
 const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * MIB;
 const MEMORY_BUDGET_DIVISOR: u64 = 16;
-/// What deleting a key takes until it is compacted.
+/// The memory that deleting a key takes until the delete is compacted.
 const KEY_DELETE_BYTES: u64 = 128;
 /// The spare segments and the longer WAL of a small store grow with it, between these bounds.
 const DISK_EXTRA_BYTES_MIN: u64 = 24 * MIB;

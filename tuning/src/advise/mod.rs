@@ -205,7 +205,8 @@ fn identity(probe: &Probe, member: &Member) -> Result<(Vec<Line>, String), Strin
     let socket = format!("{}/client.sock", directory.trim_end_matches('/'));
     let fits_url = socket.len() <= SOCKET_PATH_BYTES_MAX
         && socket.chars().all(|it| it.is_ascii_alphanumeric() || "/._-".contains(it));
-    // The service may have its data on another disk, but no second server has its port.
+    // Whether this is the packaged service. It may have its data on another disk, but no second
+    // server on the machine has its port.
     let is_service = Path::new(directory).starts_with(SERVICE_DATA)
         || (member.port == PORT_DEFAULT && Path::new(SERVICE_RUNTIME).is_dir());
     let mut listeners = vec![client.clone()];

@@ -10,15 +10,16 @@ const CALCULATED_KEYS: &str = "quota-backend-bytes, memory-budget, auto-compacti
     io-engine, shards and spin-us";
 /// The smallest quota that is advised, even if the machine is too small for it.
 const QUOTA_MIB_MIN: u64 = 16;
-/// The server's default and its limit.
+/// The server's default election timeout, and the longest that it accepts.
 const ELECTION_TIMEOUT_MS_DEFAULT: u64 = 1000;
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
-/// Only offered, because the probe sees neither the network nor the other members.
+/// A short timeout that is only suggested and never set, because the probe sees neither the network
+/// nor the other members.
 const ELECTION_TIMEOUT_MS_SHORT: u64 = 200;
 const SHORT_ELECTION_OFFER: &str = " This machine allows election-timeout 200 with \
     heartbeat-interval 20. Set both if every member is offered them, none is etcd, and their \
     round trips stay below 20 ms.";
-/// The longest polling that is calculated.
+/// The highest value that is advised for `spin-us`, the time of busy polling.
 const SPIN_US_MAX: u64 = 10_000;
 
 /// The rules for one probe and one profile.
@@ -72,7 +73,7 @@ impl Rules<'_> {
             return (in_ram, None);
         }
         if self.probe.disk.storage == Storage::Memory {
-            // The files take four times the RAM of the store.
+            // On a RAM disk, the files take another four times the RAM of the store.
             in_ram /= 5;
         }
         (in_ram, self.probe.disk.free_bytes.map(sizing::stored_on_disk))
@@ -157,15 +158,17 @@ impl Rules<'_> {
         self.bounded(key, (factor * p99).div_ceil(1000).max(1), how)
     }
 
-    /// An election takes durable writes on the candidate and on each voter.
+    /// Ten times the slowest durable write, because an election needs durable writes on the
+    /// candidate and on each voter. Also returns the explanation.
     fn election_timeout_ms(&self) -> (u64, String) {
         let slowest = self.probe.write_latency_us().max;
         let ms = (10 * slowest).div_ceil(100_000) * 100;
         let how = format!("10 times the slowest durable write, which took {}.", micros(slowest));
         let (chosen, mut how) =
             self.bounded("election-timeout", ms.clamp(100, ELECTION_TIMEOUT_MS_MAX), how);
-        // A profile with a higher minimum expects stalls that a short probe does not see. A CPU
-        // quota stops the process for up to 100 ms.
+        // Suggest the short timeout only if no long stalls are expected. A profile with a higher
+        // minimum expects stalls that a short probe does not see, and a CPU quota stops the process
+        // for up to 100 ms.
         let machine = &self.probe.machine;
         if ms <= ELECTION_TIMEOUT_MS_SHORT
             && (ELECTION_TIMEOUT_MS_SHORT + 1..=ELECTION_TIMEOUT_MS_DEFAULT).contains(&chosen)
@@ -197,7 +200,8 @@ impl Rules<'_> {
     }
 
     fn io_engine(&self) -> (Option<String>, String) {
-        // Not `uring`: the start would fail where the service has a stricter seccomp filter.
+        // Advise `auto` and never `uring`, with which the start would fail if the service has a
+        // stricter seccomp filter.
         let (engine, how) = match self.probe.machine.io_uring {
             true => {
                 ("auto", "The probe could use it; auto falls back if the server cannot.".into())

@@ -1,5 +1,5 @@
-//! Holds what the members report against the advice, without any I/O. Whether the members run, and
-//! have a leader and no alarm, is the subject of the verdict.
+//! Compares what the members report with the advice, without any I/O. Whether the members run, and
+//! have a leader and no alarm, is left to the health verdict.
 
 use std::collections::BTreeSet;
 
@@ -20,13 +20,15 @@ const BUDGET_RATIO: f64 = 0.5;
 const PEER_ROUND_TRIP_US_MAX: u64 = 200_000;
 const CERTIFICATE_DAYS_MIN: f64 = 14.0;
 const LEADER_CHANGES_MAX: f64 = 4.0;
-/// Overwritten revisions from which a store that was never compacted gets a warning.
+/// A store that was never compacted gets a warning once it has this many overwritten revisions.
 const UNCOMPACTED_REVISIONS_MAX: f64 = 10_000.0;
-/// kube-apiserver compacts for the first time after ten minutes.
+/// A member that is younger than this needs no compaction yet: kube-apiserver compacts for the
+/// first time after ten minutes.
 const FIRST_COMPACTION_S: f64 = 900.0;
 /// A p99 of fewer samples is not judged.
 const SAMPLES_MIN: f64 = 100.0;
-/// A store that takes more than this part of its `dbSize` is held against a plan for whole values.
+/// If a store's memory exceeds this fraction of its `dbSize`, its values share little, so it is
+/// compared with a plan that stores them whole and not as patches.
 const SHARED_RATIO_MAX: f64 = 0.5;
 const DAY_S: f64 = 86_400.0;
 
@@ -39,7 +41,7 @@ pub struct Observation<'a> {
     pub time_s: f64,
 }
 
-/// What the cluster is held against.
+/// What the cluster is compared with.
 #[derive(Default)]
 pub struct Advice {
     pub profile: Option<Profile>,
@@ -120,7 +122,7 @@ impl Observation<'_> {
         }
     }
 
-    /// `None` on etcd, and on a Ringbolt that does not tell.
+    /// The member's Ringbolt release. `None` on etcd, and on a Ringbolt that does not report it.
     fn release(&self) -> Option<&str> {
         self.metrics.info("ringbolt_build_info", "version")
     }
@@ -133,7 +135,7 @@ impl Observation<'_> {
             .find(|it| *it > 0)
     }
 
-    /// `None` on etcd, which does not tell.
+    /// The member's `--fsync` mode. `None` on etcd, which does not report one.
     pub fn fsync(&self) -> Option<&str> {
         self.metrics.info("ringbolt_keyspace_info", "fsync")
     }
@@ -235,7 +237,8 @@ fn quota(observation: &Observation, advice: &Advice) -> Option<Finding> {
     Some(Finding::judged(ratio > FULL_RATIO, "quota", facts, next))
 }
 
-/// `None` on etcd and on older releases, where only the quota is known.
+/// Judges the member's fullest resource: quota, memory or disk. `None` on etcd and on older
+/// releases, where only the quota is known.
 fn fullness(observation: &Observation) -> Option<Finding> {
     let ratios = observation.metrics.series("ringbolt_fullness_ratio");
     let (labels, ratio) = ratios.max_by(|one, other| one.1.total_cmp(&other.1))?;

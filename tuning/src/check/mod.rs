@@ -1,4 +1,4 @@
-//! `check`: holds a running cluster against the advice. It changes no key and no setting.
+//! `check`: compares a running cluster with the advice. It changes no key and no setting.
 
 mod findings;
 mod prefixes;
@@ -75,7 +75,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     }
     let view = observer.first_look();
     let mut verdict = Verdict::of(&view);
-    // The check of the fullness says more than the verdict's note.
+    // Drop the verdict's note on fullness, because our own check of it says more.
     verdict.causes.retain(|cause| cause.check != "fullness");
 
     let plan = options.nodes.zip(options.pods).map(|(nodes, pods)| {
@@ -141,7 +141,8 @@ fn failure(level: Level, check: &'static str, error: &str) -> Finding {
 fn finding_of(cause: &Cause, view: &View) -> Finding {
     let member = cause.member.and_then(|(id, _)| view.member(id));
     let level = match cause.severity {
-        // Metrics are enough for a verdict, but the checks need the login that is missing there.
+        // For the verdict, an endpoint that only lacks a login is a note. Here it is a problem,
+        // because the checks need that login.
         _ if cause.check == "endpoint" => Level::Problem,
         Severity::Problem => Level::Problem,
         Severity::Warning => Level::Warning,

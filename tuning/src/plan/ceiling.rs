@@ -1,5 +1,6 @@
-//! The highest rates of one keyspace on any number of cores, computed from its home shard's CPU
-//! time per unit of work, and the part of them that a cluster uses.
+//! The highest rates that one keyspace can reach on any number of cores, and how much of them a
+//! cluster uses. They follow from the CPU time per unit of work on the one thread that owns the
+//! keyspace, its home shard.
 
 use serde::Serialize;
 

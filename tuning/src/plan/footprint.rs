@@ -17,9 +17,11 @@ const DB_VERSION_BYTES: f64 = 40.0;
 const VERSION_OVERHEAD_BYTES: f64 = 80.0;
 const KEY_OVERHEAD_BYTES: f64 = 80.0;
 const ATTACHMENT_BYTES: f64 = 128.0;
-/// What a base takes beside its value (`mvcc/bases.rs`).
+/// What a base takes beside its value (`mvcc/bases.rs`). A base is a value that is stored in full,
+/// so that similar values can be stored as patches against it.
 const BASE_OVERHEAD_BYTES: f64 = 144.0;
-/// A patch in the WAL brings a checkpoint closer by this part of its value too (`limits.rs`).
+/// Replaying a patch costs as much as 1/16 of its whole value in the WAL, and that also counts
+/// towards the next checkpoint (`limits.rs`).
 const PATCH_REPLAY_DIVISOR: f64 = 16.0;
 /// The header of a version in a checkpoint (`mvcc/format.rs`).
 const CHECKPOINT_RECORD_BYTES: f64 = 48.0;
@@ -40,7 +42,7 @@ const PROCESS_BYTES: u64 = 24 * MIB;
 const WATCH_BYTES: u64 = 12 * 1024;
 const LIST_BYTES: u64 = 4 * MIB;
 
-/// The part of one resource.
+/// The footprint of one Kubernetes resource, such as pods.
 #[derive(Serialize)]
 pub struct Share {
     pub resource: &'static str,
@@ -48,7 +50,7 @@ pub struct Share {
     pub live_bytes: u64,
     /// At the peak.
     pub history_bytes: u64,
-    /// What is left of both with bases and patches.
+    /// The size of the live keys and the history once similar values are stored as patches.
     pub stored_bytes: u64,
     pub writes_per_s: f64,
     /// Keys and values.
@@ -62,7 +64,7 @@ pub struct Share {
 pub struct Footprint {
     pub keys: u64,
     pub db_size_bytes: u64,
-    /// What is left of `dbSize` with bases and patches.
+    /// The size that remains of `dbSize` once similar values are stored as patches.
     pub stored_bytes: u64,
     pub ram_bytes: u64,
     pub disk_bytes: u64,

@@ -32,9 +32,10 @@ const WRITE_LATENCY_US: u64 = 1000;
 /// Up to this size, a control plane is usually one machine.
 const SINGLE_MEMBER_NODES_MAX: u64 = 10;
 const QUOTA_STEP_BYTES: u64 = 64 * MIB;
-/// Events get a keyspace once this many are stored.
+/// Events are advised a keyspace of their own once this many are stored.
 const EVENTS_SHARED_MAX: u64 = 100_000;
-/// Leases get one from this rate, or once their WAL takes this share of the disk's throughput.
+/// Node leases are advised their own keyspace from this write rate on, or once their WAL takes this
+/// share of the disk's throughput.
 const LEASE_WRITES_PER_S_SHARED_MAX: f64 = 1000.0;
 const LEASE_DISK_SHARE_MAX: f64 = 0.1;
 /// A load that takes more of the home shard's time leaves too little for bursts.
@@ -88,7 +89,7 @@ pub struct Plan {
 pub struct Provision {
     pub members: u64,
     pub quota_bytes: u64,
-    /// The stored size of a full quota.
+    /// The memory of a store that fills the quota, with similar values stored as patches.
     pub stored_bytes: u64,
     pub ram_bytes: u64,
     pub disk_bytes: u64,
@@ -123,7 +124,8 @@ pub fn run(options: &Options) -> Result<(), String> {
     options.report.publish(&render::plan(&plan, probe.is_some()), &plan)
 }
 
-/// More members add availability, not capacity, so only the size of an outage matters.
+/// One member for a small cluster, and otherwise three. More members add availability, not
+/// capacity, so only the impact of an outage matters.
 pub fn recommended_members(nodes: u64) -> u64 {
     if nodes <= SINGLE_MEMBER_NODES_MAX { 1 } else { 3 }
 }
@@ -132,7 +134,7 @@ pub fn recommended_members(nodes: u64) -> u64 {
 pub fn calculate(cluster: Cluster, members: u64, probe: Option<&Probe>) -> Plan {
     let latency_us = probe.map_or(WRITE_LATENCY_US, |probe| probe.write_latency_us().p50);
     let expected = footprint::expect(&cluster, latency_us);
-    // One missed compaction stays below the 80 % at which the quota's alert fires.
+    // The quota leaves room for one missed compaction, below the 80 % at which its alert fires.
     let history: u64 = expected.resources.iter().map(|share| share.history_bytes).sum();
     let quota_bytes = quota_for(expected.db_size_bytes + history / 2);
     let stored_share = expected.stored_bytes as f64 / expected.db_size_bytes as f64;

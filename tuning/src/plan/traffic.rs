@@ -28,8 +28,8 @@ const FULL_LIST_INTERVAL_S: f64 = 300.0;
 /// Each apiserver checks the store's health, and reads the revision of every watched resource.
 const HEALTH_INTERVAL_S: f64 = 1.0;
 const REVISION_INTERVAL_S: f64 = 60.0;
-/// Pods come in ReplicaSets of 1 to 80. Their patches and the leases' are those of a real control
-/// plane, and those of nodes are estimates.
+/// The patch sizes of pods and node leases were measured on a real control plane, and those of
+/// nodes are estimates. Pods come in ReplicaSets of 1 to 80.
 const POD_PATCHES: Patches =
     Patches { stored: 440.0 / 11_000.0, logged: 287.0 / 11_000.0, bases_per_key: 1.0 / 40.5 };
 const NODE_LEASE_PATCHES: Patches =
@@ -49,7 +49,8 @@ pub struct Cluster {
     pub whole_values: bool,
 }
 
-/// The patches of a resource, whose sizes are parts of a whole value.
+/// How well the values of a resource shrink when stored as differences (patches). The sizes are
+/// fractions of a whole value.
 #[derive(Clone, Copy)]
 pub struct Patches {
     /// Against a base, in memory and in checkpoints.
@@ -129,7 +130,8 @@ impl Cluster {
             Resource {
                 name: "events",
                 value_bytes: EVENT_BYTES..=EVENT_BYTES,
-                // A put stores an event whole. The rebase halves it only after the peak.
+                // A put stores an event whole. The background pass that turns it into a patch
+                // halves it, but only after the peak.
                 patches: None,
                 stored: events_per_s * EVENT_TTL_S,
                 puts_per_s: events_per_s,

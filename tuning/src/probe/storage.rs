@@ -29,7 +29,8 @@ struct Device {
     volatile_write_cache: Option<bool>,
 }
 
-/// Inspects the absolute path `directory`. The caller knows the two other facts from a file in it.
+/// Inspects the absolute path `directory`. The caller has found out `direct_io` and
+/// `copies_on_write` with a file in it.
 pub fn inspect(directory: &Path, direct_io: bool, copies_on_write: bool) -> Disk {
     let mounts = read("/proc/self/mountinfo").unwrap_or_default();
     let (file_system, source) = mount_of(&mounts, directory).unwrap_or(("unknown", ""));
@@ -109,7 +110,7 @@ fn classify(file_system: &str, device: Option<&Device>) -> Storage {
     } else if is_named(&["loop"]) {
         Storage::Unknown
     } else if is_named(&VIRTUAL_DEVICES) || VIRTUAL_MODELS.iter().any(|it| model.contains(it)) {
-        // Before the rotational flag, which most virtual disks have whatever backs them.
+        // Test this before the rotational flag, which most virtual disks have whatever backs them.
         Storage::Virtual
     } else if is_named(&["mmcblk"]) || device.is_removable {
         Storage::SdCard
