@@ -135,7 +135,8 @@ impl AuthStore {
         Ok(())
     }
 
-    /// A password counts only if the store has not changed since it was verified.
+    /// Checks that a login may get a token. The password was verified at the auth revision
+    /// `verified_at`, and counts only if the store has not changed since.
     fn check_login(&self, verified_at: u64) -> Result<(), Reason> {
         if !self.is_enabled {
             return Err(Reason::AuthNotEnabled);
@@ -260,14 +261,14 @@ impl AuthStore {
         Ok(permissions.iter().position(|other| other.key == key && other.range_end == end))
     }
 
-    /// A user whose roles may be changed.
+    /// A user for modification. Its cached permissions are dropped, because its roles may change.
     fn user_mut(&mut self, name: &str) -> Result<&mut User, Reason> {
         let user = self.users.get_mut(name).ok_or(Reason::UserNotFound)?;
         user.grants.take();
         Ok(user)
     }
 
-    /// A role's permissions, which may be changed.
+    /// A role's permissions for modification. The cached permissions of its users are dropped.
     fn permissions_mut(&mut self, role: &str) -> Result<&mut Vec<Permission>, Reason> {
         self.forget_grants(role);
         self.roles.get_mut(role).ok_or(Reason::RoleNotFound)

@@ -5,8 +5,9 @@
 //! sees only hashes of them. Design: docs/decisions/security.md.
 //!
 //! Invariants:
-//! - AU1 `bytes` is the encoded size of the users and roles. A member that has loaded the store
-//!   thus finds it full at the same entry as one that has applied each change.
+//! - AU1 `bytes` is the encoded size of the users and roles. So a member that has loaded the store
+//!   from a checkpoint reaches the size limit at the same entry as a member that has applied each
+//!   change.
 //! - AU2 A refused change leaves the store as it was.
 
 mod change;
@@ -55,7 +56,8 @@ pub enum Principal {
     User {
         /// The user's name, which is never empty.
         name: Arc<str>,
-        /// The credentials give access to keys only up to this auth revision.
+        /// The auth revision at which the credentials were checked. They give no access to keys
+        /// once the auth store is past it.
         revision: u64,
     },
     /// A member itself, as when it revokes an expired lease. It may do everything.
@@ -153,7 +155,7 @@ impl Rights<'_> {
         if is_covered { Ok(()) } else { Err(Reason::PermissionDenied) }
     }
 
-    /// `None` stands for all keys.
+    /// The keys that may be accessed in this way. `None` stands for all keys.
     fn intervals(&self, access: KeyAccess) -> Option<&Intervals> {
         match (self.0, access) {
             (Grants::Everything, _) => None,
@@ -287,8 +289,9 @@ impl AuthStore {
         self.roles.values().filter(|_| self.is_enabled).flatten().flat_map(bounds).collect()
     }
 
-    /// Keeps all of [`AuthStore::boundaries`] in `known` after `change`. Those of revoked
-    /// permissions stay until they are half of it, so that a change seldom sorts all permissions.
+    /// Updates `known` after `change`, so that it still contains all of [`AuthStore::boundaries`].
+    /// The boundaries of revoked permissions stay until they are half of `known`, so that a change
+    /// seldom has to sort all permissions.
     pub(crate) fn update_boundaries(&self, change: &AuthChange, known: &mut BTreeSet<Bytes>) {
         match change {
             AuthChange::Enable | AuthChange::Disable => *known = self.boundaries(),

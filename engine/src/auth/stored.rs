@@ -42,7 +42,8 @@ impl StoredAuth {
     #[must_use]
     pub fn into_store(self, warnings: &mut Vec<String>) -> AuthStore {
         let is_used = self.is_enabled || !self.users.is_empty() || !self.roles.is_empty();
-        // A checkpoint leaves out a store at the first revision, as one that was never used.
+        // A store in use must be past the first revision, or a checkpoint would leave it out as
+        // never used.
         let revision = self.revision.max(REVISION_FIRST + u64::from(is_used));
         if is_used && revision != self.revision {
             warnings.push(format!("the auth revision {} is raised to {revision}", self.revision));
@@ -102,7 +103,7 @@ fn normalize(stored: &[Permission]) -> Vec<Permission> {
     merged
 }
 
-/// The type that grants what both types do. One that is unknown grants nothing.
+/// The permission type that grants what both types do. An unknown type grants nothing.
 pub(crate) fn joined_type(kept: i32, added: i32) -> i32 {
     match (Type::try_from(kept), Type::try_from(added)) {
         (Ok(one), Ok(other)) if one != other => Type::Readwrite as i32,

@@ -71,7 +71,7 @@ struct Model {
 }
 
 impl Model {
-    /// Follows a change that the store has accepted.
+    /// Applies a change that the store has accepted to the model.
     fn follow(&mut self, change: AuthChange) {
         match change {
             AuthChange::UserDelete { user } => self.holders.retain(|held| held.0 != user),

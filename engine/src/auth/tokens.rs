@@ -5,8 +5,8 @@
 //! or installs a snapshot. A client then authenticates again, as it does with etcd.
 //!
 //! A member may apply a login long after it happened: when it restarts, joins or was cut off. So a
-//! token's first lifetime counts from the login, and an entry that an earlier process of this
-//! member may have applied issues none.
+//! token's first lifetime counts from the login, and an entry that this member may have applied
+//! before its restart issues no token.
 //!
 //! TK1: the table has at most `TOKENS_MAX` tokens, however many clients log in.
 
@@ -36,10 +36,10 @@ pub struct TokenTable {
     tokens: BTreeMap<RaftIndex, Token>,
     /// Expired tokens are removed when the table has grown to this size.
     sweep_at: usize,
-    /// The last entry that the log had when this process started. An entry that replaces one up to
-    /// there has a higher term.
+    /// The last entry that the log had when this process started. Entries up to it issue no token.
+    /// The term is compared first, so that an entry which replaces one of them does.
     inherited: (Term, RaftIndex),
-    /// A time by which every entry that was committed is applied.
+    /// A time such that every entry that was committed before it is applied here.
     current_at: Option<MonoTime>,
 }
 
@@ -52,8 +52,9 @@ impl TokenTable {
         TokenTable { ttl, tokens, sweep_at, inherited, current_at: None }
     }
 
-    /// Notes that a read barrier which began at `asked` has ended. No later login is older than
-    /// that, whatever the clock of the member that took it says.
+    /// Records that the wait for a linearizable read, begun at `asked`, has ended. A login that is
+    /// applied from now on cannot be older than `asked`, whatever the clock of the member that
+    /// received it says.
     pub fn note_current(&mut self, asked: MonoTime) {
         self.current_at = self.current_at.max(Some(asked));
     }
@@ -67,7 +68,8 @@ impl TokenTable {
         now: MonoTime,
     ) -> Option<Arc<str>> {
         let token = self.tokens.get_mut(&index)?;
-        // In constant time, because a mixed cluster has the secrets themselves here.
+        // Compare in constant time, because in a mixed cluster the table holds the secrets
+        // themselves, not their hashes.
         let difference = token.digest.iter().zip(digest).fold(0, |all, (a, b)| all | (a ^ b));
         if std::hint::black_box(difference) != 0 || now > token.valid_until {
             return None;
@@ -103,8 +105,9 @@ impl TokenTable {
         }
     }
 
-    /// Issues a token that no entry records, and returns the index that names it. That is one up to
-    /// `applied` if possible, because etcd waits for a token's index before it rejects the token.
+    /// Issues a token without a log entry, and returns the index that names it. If possible the
+    /// index is at most `applied`, because etcd waits until it has applied a token's index before
+    /// it rejects the token.
     pub fn issue_local(
         &mut self,
         user: &str,
@@ -208,7 +211,8 @@ mod tests {
         assert_eq!(are_valid, [false, false, true, false, true]);
     }
 
-    /// A deposed leader restarts with entries that its successor replaces.
+    /// A deposed leader restarts with entries that its successor replaces. A login among the new
+    /// entries must issue its token, although its index is within the inherited log.
     #[test]
     fn a_login_that_replaces_an_inherited_entry_issues_its_token() {
         let mut table = TokenTable::new(TTL, (Term(1), RaftIndex(300)));

@@ -62,8 +62,8 @@ impl Deadlines {
         Deadlines { retry, ..Deadlines::default() }
     }
 
-    /// Gives a lease of an earlier term its full TTL from `since`, unless it has a deadline. It may
-    /// thus expire later than its holder expects, but never earlier.
+    /// Gives a lease that was granted under an earlier leader its full TTL from `since`, unless it
+    /// already has a deadline. It may thus expire later than its holder expects, but never earlier.
     ///
     /// Source: etcd's behaviour after a leader change or a restart.
     pub fn adopt(&mut self, id: LeaseId, ttl_s: i64, since: MonoTime) {

@@ -31,7 +31,8 @@ pub struct Lease {
 pub struct LeaseTable {
     leases: BTreeMap<LeaseId, Lease>,
     ttls: PagedSet<(LeaseId, i64)>,
-    /// The leases from which the open write has detached a key, until `settle` removes them.
+    /// The leases from which the write that is being applied in slices has detached a key, until
+    /// `settle` removes them.
     unsettled: BTreeSet<LeaseId>,
     attached_count: usize,
     attached_bytes: usize,
@@ -153,15 +154,17 @@ impl LeaseTable {
         }
     }
 
-    /// Whether the open write has taken a key from this lease, and may yet attach one or revoke the
-    /// lease. A permission for its present keys then proves nothing. One for those of a settled
-    /// lease holds before the write or after it.
+    /// Whether the write that is being applied in slices has detached a key from this lease, and
+    /// may yet attach one or revoke the lease. The lease's keys are then in an intermediate state,
+    /// so a permission check on them proves nothing. For any other lease, the check holds for the
+    /// state before the write or for the one after it.
     #[must_use]
     pub fn is_unsettled(&self, id: LeaseId) -> bool {
         self.unsettled.contains(&id)
     }
 
-    /// Called after each slice of a write, with the leases that the rest of it may name.
+    /// Marks as settled the leases that the rest of a write cannot change. Called after each slice
+    /// of the write; `is_named` says whether the rest may name a lease.
     pub fn settle(&mut self, is_named: impl Fn(LeaseId) -> bool) {
         self.unsettled.retain(|id| is_named(*id));
     }
@@ -173,7 +176,7 @@ impl LeaseTable {
         std::mem::replace(self, bare)
     }
 
-    /// Takes the table apart: each item frees one key or one lease.
+    /// Frees the table gradually: each step of the iterator frees one key or one lease.
     pub(crate) fn dismantle(self) -> impl Iterator<Item = ()> {
         self.leases.into_values().flat_map(|lease| lease.keys.into_items().map(drop).chain([()]))
     }
