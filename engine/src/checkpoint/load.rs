@@ -152,7 +152,8 @@ pub async fn load_prepared<P: Send + 'static>(
             }
             position += count as u64;
             if count < bytes.len() {
-                // The later reads do not continue a short one.
+                // After a short read, the reads in flight would leave a gap, so they are issued
+                // again.
                 reads.clear();
                 requested = position;
             }
@@ -176,10 +177,12 @@ async fn open(io: &Io, path: &Path, source: Source) -> io::Result<File> {
         return io.disk().open(path, OpenFlags::READ_DIRECT).await;
     }
     let file = io.disk().open(path, OpenFlags::READ).await?;
-    // A restored file may so far be only in the cache. A direct read would write it back.
+    // A file that was just restored may be only in the page cache, so sync it. A direct read would
+    // write it back by itself.
     let synced = file.sync().await;
     if synced.is_err() {
-        // Linux reports a failed writeback only once, so the next start must not find the pages.
+        // Linux reports a failed writeback only once. Drop the cached pages, or the next start
+        // would read them and take the file for durable.
         io.disk().evict(path).await;
     }
     synced.map(|()| file)

@@ -289,7 +289,8 @@ fn a_checkpoint_that_cannot_be_finished_leaves_nothing() {
     }
 }
 
-/// If every operation takes a second, the open and seven reads take four.
+/// If every disk operation takes a second, the open and seven reads take only four seconds, because
+/// the reads overlap.
 #[test]
 fn reads_overlap() {
     let mut rig = Rig::new(1);

@@ -3,12 +3,14 @@
 //! All but the keys is copied at the start. The keys are read from the store twice, first to
 //! measure the file and then to write it, so the caller must keep them from being removed.
 //!
-//! The file has no field for the revision. etcd takes that of the last record or of the last
-//! compaction, and `etcdutl` only the former. If the last record is older than the store's
-//! revision, as after a fence, a tombstone without a key is therefore added at that revision.
+//! The file has no field for the revision. etcd derives it from the last record or the last
+//! compaction, and `etcdutl` only from the last record. If that record is older than the store's
+//! revision, as after a fence has jumped the revision ahead, a tombstone without a key is therefore
+//! added at the store's revision.
 //!
-//! `HashKV` skips that tombstone after a fence. After an import whose revision is above its last
-//! record and its compaction, etcd hashes it, and differs from us until a compaction passes it.
+//! After a fence, that tombstone is compacted, so etcd's `HashKV` skips it. But if the store was
+//! imported with a revision above both its last record and its compaction, etcd hashes the
+//! tombstone, and its hash differs from ours until a compaction passes it.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +36,8 @@ type Records = BTreeMap<Vec<u8>, Vec<u8>>;
 #[derive(Debug)]
 pub struct DatabaseFile {
     start: ExportCursor,
-    /// See [`Mvcc::bump`].
+    /// The revision of the empty record that `etcdutl --bump-revision` left, if the file must have
+    /// one. See [`Mvcc::bump`].
     bump: Option<Revision>,
     /// Ids and TTLs, in the order of their records.
     leases: PagedSet<(LeaseId, i64)>,
@@ -291,7 +294,8 @@ fn meta(state: &State, storage_version: &str) -> Records {
         records.insert(buckets::STORAGE_VERSION.into(), storage_version.into());
     }
     if state.mvcc.compacted() != Revision::NEVER {
-        // The file has none of the versions that the compaction removes.
+        // The compaction is recorded as finished, because the file has none of the versions that it
+        // removes.
         let compacted = &revision_key(state.mvcc.compacted(), 0)[..17];
         records.insert(buckets::SCHEDULED_COMPACTION.into(), compacted.into());
         records.insert(buckets::FINISHED_COMPACTION.into(), compacted.into());

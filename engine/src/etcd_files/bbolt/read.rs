@@ -297,7 +297,7 @@ impl<'a> Database<'a> {
         Ok((header, size))
     }
 
-    /// Enforces BR1.
+    /// Marks the pages `ids` as read. Fails if one is outside the file or was read before (BR1).
     fn claim(&mut self, ids: Range<u64>) -> Result<(), String> {
         let pages = self.layout.pages;
         if ids.start < META_PAGES || ids.end > pages {

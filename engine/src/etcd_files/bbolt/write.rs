@@ -214,8 +214,9 @@ impl Writer {
         leaf.data.open.extend_from_slice(tail);
     }
 
-    /// Adds `child` to the open branch of `level`. That branch is written only once a child is left
-    /// over for the next one, which `end_bucket` gives at least one more (BW2).
+    /// Adds `child` to the open branch of `level`. A full branch is written only when a child is
+    /// left over to begin the next branch. `end_bucket` adds at least one more, so no branch has a
+    /// single child (BW2).
     fn adopt(&mut self, level: usize, child: Child) {
         if level == self.levels.len() {
             self.levels.push(Vec::new());
@@ -302,7 +303,8 @@ fn put_header(out: &mut Vec<u8>, page: u64, flags: u16, count: usize, pages: usi
     out.put_u32_le(narrow(pages - 1));
 }
 
-/// Both meta pages describe the same tree. As in a new database, the transaction id is the page's.
+/// Writes a meta page. Both describe the same tree. As in a new database, the transaction id equals
+/// the page number.
 fn put_meta(out: &mut Vec<u8>, page: u64, layout: Layout) {
     put_header(out, page, META, 0, 1);
     let start = out.len();

@@ -44,7 +44,8 @@ pub struct Imported {
     pub warnings: Vec<String>,
 }
 
-/// What only a state that stays in etcd's cluster takes over.
+/// The cluster version and the downgrade target. Only a member that stays in a cluster with etcd
+/// members takes them over.
 #[derive(Debug)]
 pub struct Versions {
     cluster: Option<String>,
@@ -52,8 +53,9 @@ pub struct Versions {
 }
 
 impl Imported {
-    /// Takes the versions, for a member of a mixed cluster. It keeps a downgrade and the record of
-    /// a bump, so their warnings go.
+    /// Takes the versions, for a member of a mixed cluster. Such a member keeps a downgrade in
+    /// progress and the record of etcdutl's `--bump-revision`, so the warnings that they are
+    /// dropped are removed.
     pub fn take_versions(&mut self) -> Versions {
         self.warnings.retain(|warning| warning != DOWNGRADE_DROPPED && warning != BUMP_DROPPED);
         Versions {
@@ -303,8 +305,9 @@ fn read_keys(
     let mut bump = None;
     source.scan(buckets::KEY, &mut |record| {
         let change = keys::decode(record)?;
-        // A record without a value only holds a revision. Ringbolt's snapshots use a tombstone, and
-        // etcdutl's bump is a compacted put. Any other put has lost its value.
+        // A record without a value only marks a revision. Ringbolt's snapshots use a tombstone for
+        // that, and etcdutl's `--bump-revision` a compacted put. Any other put without a value is
+        // corrupt.
         match (record.value, change.kind) {
             ([], Kind::Delete) => {}
             ([], Kind::Put) if change.main <= compacted => bump = Some(change.main),

@@ -40,7 +40,8 @@ fn everything_is_imported() {
     assert_eq!(consistent_index(&&file_with(&[])[..]), Ok(RaftIndex(20)));
 }
 
-/// etcd 3.4 removes even the newest tombstone; a bump adds a record without a value.
+/// The store's revision can be above that of its last change: etcd 3.4 compacts away even the
+/// newest tombstone, and etcdutl's `--bump-revision` adds a record without a value.
 #[test]
 fn the_revision_can_lie_above_the_last_change() {
     let compaction: Edit<'_> = ("meta", b"scheduledCompactRev", &position(100, ""));
@@ -102,7 +103,8 @@ fn a_member_of_a_mixed_cluster_has_no_warning_of_a_bump() {
     assert_eq!(imported.warnings, [""; 0]);
 }
 
-/// etcd stores a range twice if the role has another range with the same key.
+/// etcd can store a range twice if the role has another range with the same key. After the import,
+/// one revocation must remove both.
 #[test]
 fn a_range_that_is_stored_twice_is_revoked_at_once() {
     let permission = |perm_type, key: &'static str| Permission {

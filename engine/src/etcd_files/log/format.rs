@@ -102,8 +102,9 @@ impl<'a> Segment<'a> {
         }
     }
 
-    /// Checks that no single flipped bit explains the torn frame at `offset`. A value may hold a
-    /// sector of zeros, and a flip in its record would then drop all records after it.
+    /// Checks that the frame at `offset`, which looks torn, is not a complete record with one
+    /// flipped bit. A value may hold a sector of zeros, so a flip in its record would look like a
+    /// torn write, and all records after it would be dropped.
     pub(super) fn check_torn(&mut self, offset: u64, chain: Option<u32>) -> Result<(), String> {
         let word = self.read(offset, WORD_BYTES)?.first_chunk().copied().map(u64::from_le_bytes);
         let Some(word) = word else { return Ok(()) };
@@ -125,7 +126,9 @@ impl<'a> Segment<'a> {
         Ok(())
     }
 
-    /// One flipped bit can clear a length. A torn write can too, but only a whole sector at a time.
+    /// Checks that a length of zero really ends the segment, and that no intact record follows at
+    /// `start`. One flipped bit can clear a length. A torn write can too, but only a whole sector
+    /// at a time.
     fn check_end(&mut self, start: u64, chain: Option<u32>) -> Result<(), String> {
         let bytes = self.read(start, ETCD_LOG_READ_BYTES)?;
         if !start.is_multiple_of(SECTOR_BYTES as u64)
@@ -168,7 +171,8 @@ fn length_word(length: usize) -> u64 {
     top << 56 | length as u64
 }
 
-/// Returns L and P. The word lies within one sector, so no torn write can make it invalid.
+/// Returns the record's length and its padding, L and P. The word lies within one sector, so no
+/// torn write can make it invalid.
 fn decode_length(word: u64) -> Result<(usize, usize), String> {
     let length = usize::try_from(word & LENGTH_MASK).unwrap_or(usize::MAX);
     if word != length_word(length) || length > WAL_RECORD_BYTES_MAX {

@@ -26,7 +26,7 @@ pub struct Database {
     pub term: Option<Term>,
     /// The minor version of the etcd 3 that wrote it.
     pub minor_version: u32,
-    /// The member list at `applied`, if the database is its true record, as it is from 3.6 on.
+    /// The member list at `applied`, if the database's list is reliable, as it is from 3.6 on.
     pub members: Option<Members>,
 }
 
@@ -48,8 +48,9 @@ impl From<Cluster> for Database {
     fn from(cluster: Cluster) -> Database {
         let Cluster { members, applied, term, storage_version, cluster_version } = cluster;
         let minor = |version: Option<String>| version?.split('.').nth(1)?.parse::<u32>().ok();
-        // 3.4 and 3.5 leave the storage version of a restored snapshot as it is. A cluster's
-        // version is 3.0 until all members have been seen.
+        // The lower of the two versions counts, because 3.4 and 3.5 leave the storage version of a
+        // restored snapshot as it is. A cluster version below 3.4 says nothing: it is 3.0 until all
+        // members have been seen.
         let running = minor(cluster_version).filter(|minor| *minor >= FIRST_SUPPORTED);
         let storage = minor(storage_version);
         let minor_version = storage.into_iter().chain(running).min();
@@ -62,15 +63,15 @@ impl From<Cluster> for Database {
 }
 
 impl<'a> Log<'a> {
-    /// The path of the true database, given the consistent index of the file `db`. It is another
-    /// file if etcd died while it installed a snapshot from its leader.
+    /// The path of the database that belongs to this log, given the consistent index of the file
+    /// `db`. It is another file if etcd died while it installed a snapshot from its leader.
     ///
     /// # Errors
     /// The files do not belong together.
     pub fn database_path(&self, applied: RaftIndex) -> Result<PathBuf, String> {
         let (snapshot, db) = (self.snapshot()?, self.files.snap_dir.join("db"));
-        // A restore writes a log of term 1, which no leader has, then its snapshot, and last the
-        // database's index.
+        // Detect an unfinished restore. etcdutl first writes a log of term 1, which no leader has,
+        // then its snapshot record, and last the database's consistent index.
         let HardState { term, commit, .. } = self.hard_state;
         if term <= Term(1) && !(snapshot.index..=commit).contains(&applied) {
             return Err(format!(
@@ -107,8 +108,10 @@ impl<'a> Log<'a> {
         self.drop_superseded(snapshot);
         let base = (database.applied, self.base_term(database, snapshot)?);
         self.check_tail(base)?;
-        // Until a leader has committed an entry to a restored directory, its versions are those of
-        // the snapshot file. The restore of 3.4 also leaves that file's members in the database.
+        // Until a leader has committed an entry to a restored directory, the database names the
+        // versions of the etcd that made the snapshot, so they prove nothing. And the restore of
+        // 3.4 leaves the snapshot's members in the database. In that case the members come from the
+        // `.snap` file.
         let has_run = database.applied > snapshot.index || snapshot.term > Term(1);
         let (start, members) = match database.members.as_ref().filter(|_| has_run) {
             Some(members) => (database.applied, members.clone()),
@@ -139,12 +142,14 @@ impl<'a> Log<'a> {
         self.snapshots.iter().rev().filter(|snapshot| snapshot.index <= self.hard_state.commit)
     }
 
-    /// A snapshot from the leader replaces the whole log, but no record says so.
+    /// Drops the entries that `snapshot` has made void. A snapshot from the leader replaces the
+    /// whole log, but no record says so.
     fn drop_superseded(&mut self, snapshot: Snapshot) {
         if self.term_at(snapshot.index).is_some_and(|term| term != snapshot.term) {
             self.entries.retain(|entry| entry.position > snapshot.position);
         }
-        // The entries that continue an uninstalled snapshot were part of the same unfinished write.
+        // Also drop the entries that continue a snapshot which was never installed. They were part
+        // of the same unfinished write.
         for void in self.snapshots.iter().filter(|it| it.index > self.hard_state.commit) {
             if self.term_at(void.index) != Some(void.term) {
                 self.entries.retain(|it| it.index <= void.index || it.position < void.position);
@@ -251,8 +256,8 @@ impl Plan<'_> {
         &self.members
     }
 
-    /// Advances `members` from the entry `start` to `committed`. Also raises `committed`: what a
-    /// sole voter has stored is committed, up to the change that ends its being alone.
+    /// Advances `members` from the entry `start` to `committed`. Also raises `committed`, because
+    /// what a sole voter has stored is committed, up to the change that adds a second voter.
     fn follow_members(&mut self, start: RaftIndex, max_learners: usize) -> Result<(), String> {
         let own = self.log.identity.member_id;
         let is_sole_voter = |members: &Members| members.voters().map(|it| it.id).eq([own]);

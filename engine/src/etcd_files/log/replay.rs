@@ -125,7 +125,8 @@ impl Plan<'_> {
         message: Message<'_>,
         settings: Settings,
     ) -> Result<(Command, Principal), String> {
-        // The plan has applied those up to the commit index to the member list.
+        // The plan has already applied the committed membership entries to the member list, so only
+        // the uncommitted ones have a command.
         let translated = if entry.may_change_members {
             self.member_commands.get(&entry.index).map(|it| (it.clone(), Principal::Server))
         } else {

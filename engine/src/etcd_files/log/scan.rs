@@ -104,8 +104,8 @@ impl<'a> Log<'a> {
         self.identity
     }
 
-    /// The hard state that takes this member past `used`, a term that it has reached outside this
-    /// log, and past its own. It has no vote.
+    /// The record to append so that etcd starts with a term above both the term of this log and
+    /// `used`, a term that the member has reached outside this log. The record has no vote.
     #[must_use]
     pub fn raise_term(&self, used: Term) -> Append {
         let term = self.hard_state.term.max(used).0.saturating_add(ETCD_TERM_MARGIN);
@@ -167,7 +167,8 @@ impl<'a> Log<'a> {
             }
             format::HARD_STATE => {
                 let (term, commit) = (Term(counter(1)?), RaftIndex(counter(3)?));
-                // The checksum does not cover the type, so this may have been an entry.
+                // A falling term means damage: the checksum does not cover the record's type, so
+                // this may have been an entry.
                 if term < self.hard_state.term {
                     return Err(format!("term {} after term {}", term.0, self.hard_state.term.0));
                 }
@@ -182,7 +183,8 @@ impl<'a> Log<'a> {
         Ok(())
     }
 
-    /// Also forgets what is older than all kept snapshots, since `--max-wals=0` keeps every entry.
+    /// Adds a snapshot record. Only the newest are kept, and the entries older than all of them are
+    /// forgotten, because the log of an etcd with `--max-wals=0` has every entry ever written.
     fn add_snapshot(&mut self, snapshot: Snapshot) {
         self.snapshots.push(snapshot);
         if self.snapshots.len() > ETCD_SNAPSHOTS_KEPT {

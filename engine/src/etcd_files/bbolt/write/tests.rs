@@ -112,7 +112,8 @@ fn records(count: usize, value_bytes: usize) -> Records {
     (0..count).map(record).collect()
 }
 
-/// The other five pages are the metas, the freelist, the empty bucket and the list of buckets.
+/// A leaf gets an overflow page exactly when its record no longer fits. The other five pages are
+/// the metas, the freelist, the empty bucket and the list of buckets.
 #[test]
 fn a_leaf_takes_another_page_for_one_more_byte() {
     assert_eq!(round_trip(Vec::new()), (6, 1));
@@ -133,7 +134,7 @@ fn trees_of_every_width_are_valid() {
     assert_eq!(depths.last(), Some(&5));
 }
 
-/// A page header counts its elements in 16 bits.
+/// A page header counts its elements in 16 bits, so 70,000 tiny records need several leaves.
 #[test]
 fn many_small_records_are_spread_over_leaves() {
     let (pages, _) = round_trip(records(70_000, 0));
@@ -147,7 +148,8 @@ fn large_keys_and_values_use_overflow_pages() {
     assert!(round_trip((1..).zip(sizes).map(record).collect()).1 > 1);
 }
 
-/// Otherwise a store of large values would need twice their size for every client.
+/// The writer refers to a large value instead of copying it. Otherwise a store of large values
+/// would need twice their size for every client.
 #[test]
 fn a_large_value_is_shared_until_it_is_read() {
     let body = Bytes::from(vec![7; BBOLT_LEAF_BYTES]);

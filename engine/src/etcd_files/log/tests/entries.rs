@@ -27,7 +27,8 @@ fn only_committed_entries_are_applied() {
     assert_eq!((ahead.keys(), ahead.positions()), (String::new(), vec![(2, 5), (2, 6)]));
 }
 
-/// The hard state of the new term was not written, so this member has not voted in it.
+/// A new leader's entry replaces the old ones from its index on. The hard state of the new term was
+/// not written, so this member has not voted in it.
 #[test]
 fn a_new_leader_overwrites_entries() {
     let replayed = Directory::of(three().entry(3, 5, put("x"))).convert().unwrap();
@@ -53,7 +54,8 @@ fn a_sole_voter_has_committed_everything_until_another_voter_comes() {
     assert_eq!(Directory::of(writer.commit(2, 7)).convert().unwrap().keys(), "abcd");
 }
 
-/// A second learner, a taken id, a voter's promotion, an unknown member and a taken URL.
+/// Invalid changes have no effect: a second learner, a taken id, a voter's promotion, an unknown
+/// member and a taken URL.
 #[test]
 fn invalid_membership_changes_are_skipped() {
     let mut writer = three();
@@ -84,7 +86,8 @@ fn attributes_come_in_both_forms() {
     assert!(with_key.warnings[0].contains("v2 API"));
 }
 
-/// The database of 3.4 has neither the term nor the true members.
+/// The database of 3.4 has neither the term nor a reliable member list, so the members come from
+/// the newest usable `.snap` file.
 #[test]
 fn old_versions_have_their_members_in_a_snap_file() {
     let mut writer = Writer::new();
@@ -137,7 +140,9 @@ fn a_restore_must_have_finished() {
     }
 }
 
-/// In the second case the database has entry 5 of a new leader, and the log that of the old one.
+/// A database that is ahead of the log is converted with a warning, unless it lacks the term. In
+/// the second case the database has entry 5 of a new leader, and the log has entry 5 of the old
+/// one.
 #[test]
 fn the_database_may_be_ahead_of_the_log() {
     for index in [9, 5] {

@@ -76,7 +76,8 @@ fn a_flipped_bit_is_refused_or_harmless() {
     }
 }
 
-/// Zeros in a value look like the unwritten sector of a torn write.
+/// Zeros in a value look like the unwritten sector of a torn write. A flipped bit in that record
+/// must still not drop the keys silently.
 #[test]
 fn a_flipped_bit_beside_a_sector_of_zeros_is_no_torn_write() {
     let mut intact = log();
@@ -94,7 +95,8 @@ fn a_flipped_bit_beside_a_sector_of_zeros_is_no_torn_write() {
     }
 }
 
-/// The record follows the last intact one, and changes nothing but the term and the vote.
+/// The record from `raise_term` follows the last intact one, and changes nothing but the term and
+/// the vote.
 #[test]
 fn a_raised_term_is_above_both_logs() {
     for (used, tail, term) in [(0, &[][..], 1002), (1500, &[0; 4096], 2500), (7, &[1, 2, 3], 1007)]
@@ -130,7 +132,8 @@ fn segments_must_belong_together() {
     Directory::of(log().record(6, &[])).refuses("type 6");
 }
 
-/// The oldest remaining segment begins in the middle of the checksum chain.
+/// After old segments were purged, the oldest remaining one begins in the middle of the checksum
+/// chain. The log is still converted.
 #[test]
 fn purged_segments_are_not_needed() {
     let mut directory = Directory::of(log().commit(2, 3).snapshot(2, 3)).applied(2, 3, 1);

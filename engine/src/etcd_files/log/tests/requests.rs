@@ -95,7 +95,8 @@ fn permissions_are_those_at_the_entry() {
     assert_eq!(replayed.keys(), "ace");
 }
 
-/// etcd applies these without a user, as it does its own automatic compactions.
+/// With auth enabled, etcd applies lease grants, revocations, compactions and alarms without a
+/// user, as it does its own automatic compactions. The conversion must do the same.
 #[test]
 fn some_requests_need_no_user() {
     let revoke = |id| bytes(9, number(1, id));
@@ -130,7 +131,8 @@ fn an_invalid_sort_order_does_not_fail_the_transaction() {
     assert_eq!(outcome(&[bytes(6, both)]).keys(), "a");
 }
 
-/// etcd 3.4.23 accepts both transactions, and 3.5.37 refuses both.
+/// etcd 3.4.23 accepts both transactions, and 3.5.37 refuses both. The files do not tell which
+/// release ran, so the conversion is refused.
 #[test]
 fn a_transaction_that_depends_on_the_patch_release_is_refused() {
     let reading = txn(bytes(2, bytes(1, "a").number(4, 1)));
@@ -149,7 +151,8 @@ fn put_and_read(revision: u64) -> Proto {
     txn(bytes(2, bytes(1, "b"))).bytes(2, bytes(1, bytes(1, "a").number(4, revision)))
 }
 
-/// Before 3.7, only the member that proposed the last request fails it, and the others put `b`.
+/// Before 3.7, only the member that proposed the last request fails it, and the others put `b`. The
+/// files do not tell which happened here, so the conversion is refused.
 #[test]
 fn a_transaction_with_a_failing_range_is_refused() {
     let compacted = vec![put("a"), put("a"), bytes(7, number(1, 3)), bytes(6, put_and_read(2))];
