@@ -48,7 +48,8 @@ impl<T: Default> Arena<T> {
         std::mem::take(self.get_mut(index))
     }
 
-    /// Drops the last slots of an arena that is no longer used. Returns false if it has none.
+    /// Drops up to `count` of the last slots of an arena that is no longer used, to free it
+    /// gradually. Returns false if none was left.
     pub(super) fn drop_last(&mut self, count: usize) -> bool {
         let Some(page) = self.pages.last_mut() else { return false };
         page.truncate(page.len().saturating_sub(count));

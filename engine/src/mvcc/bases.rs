@@ -1,7 +1,8 @@
 //! How records store their values, and the table of the bases that they share.
 //!
-//! A base is immutable and never itself a patch. It is freed with the last record that uses it. A
-//! base is an *orphan* once no record has it as its own value: only patches keep it then.
+//! A *base* is a value against which other values are stored as patches. It is immutable and never
+//! itself a patch. It is freed with the last record that uses it. A base is an *orphan* once no
+//! record has it as its own value: only patches still need it then.
 //!
 //! Invariant BA1, checked by [`Bases::check`]: all counts and totals equal those of the records.
 
@@ -31,7 +32,7 @@ pub(super) enum Stored {
     },
 }
 
-/// Names a base for good, unlike its id.
+/// Identifies a base uniquely, even after its id has been reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct BaseName {
     pub(super) id: BaseId,
@@ -45,14 +46,17 @@ struct Base {
     /// The key whose value this is or was.
     origin: Bytes,
     serial: u64,
-    /// The records that use the base, and those of them that have no patch.
+    /// The number of records that use the base. `owners` counts those without a patch, whose value
+    /// is the base itself.
     uses: u32,
     owners: u32,
-    /// Those that are the newest record of their key.
+    /// How many of the `uses` are the newest record of their key.
     heads: u32,
-    /// Whether its size has been counted as history, which happens once.
+    /// Whether its size has been added to the size of the history, which happens once, when no
+    /// key's newest record uses it any more.
     is_history: bool,
-    /// The most uses since it last counted as changed, and the pass in which that was.
+    /// The highest `uses` since the base last lost half of them. `changed_in` is the rebase pass in
+    /// which it last counted as changed, which makes the next pass look at its values.
     uses_max: u32,
     changed_in: u16,
     /// The epoch in which it last became an orphan.
@@ -60,12 +64,12 @@ struct Base {
     successor: Successor,
 }
 
-/// What takes over the patches of an orphan.
+/// The base that takes over the patches of an orphan in a defragmentation.
 #[derive(Clone, Copy, Debug, Default)]
 enum Successor {
     #[default]
     Unknown,
-    /// The version that copies the most from it.
+    /// The version whose patch copies the most from the orphan. The new base will be made from it.
     Heir {
         version: FullRevision,
         copied_bytes: u32,
@@ -94,7 +98,8 @@ pub(super) struct Bases {
     retired_below: u64,
     /// The number of the current or last rebase, which may wrap.
     pass: u16,
-    /// The stored size of what has changed since it began, without values that share nothing.
+    /// The stored size of what has changed since that rebase began, which decides when the next is
+    /// due. Values that resemble no other do not count.
     changed_bytes: u64,
     totals: Totals,
 }
@@ -125,7 +130,8 @@ impl Stored {
 }
 
 impl Totals {
-    /// What is left of `logical_bytes`, which counts every value in full, in memory.
+    /// The memory that the store takes, given `logical_bytes`, its size with every value counted in
+    /// full.
     #[inline]
     pub(super) fn stored_bytes(&self, logical_bytes: u64) -> u64 {
         let stored = self.patch_bytes + self.base_bytes + BASE_BYTES * self.bases;
@@ -134,7 +140,7 @@ impl Totals {
 }
 
 impl Bases {
-    /// See [`super::Discarded`].
+    /// Frees up to `count` bases of a [`super::Discarded`] store. Returns false if none was left.
     pub(super) fn drop_some(&mut self, count: usize) -> bool {
         self.table.drop_last(count)
     }
@@ -222,7 +228,8 @@ impl Bases {
             self.totals.bases -= 1;
             self.totals.base_bytes -= self.table.remove(*id).bytes.len() as u64;
         } else if base.uses <= base.uses_max / 2 {
-            // The remaining uses may no longer be worth a base.
+            // The base has lost half of its uses, and the rest may not be worth it. Mark it for the
+            // next rebase.
             base.uses_max = base.uses;
             if std::mem::replace(&mut base.changed_in, self.pass) != self.pass {
                 self.changed_bytes += base.bytes.len() as u64;
@@ -253,7 +260,7 @@ impl Bases {
         self.table.get(id).uses as usize
     }
 
-    /// The memory that a held value takes, with its part of the base.
+    /// The memory that a stored value takes, including its equal share of its base.
     pub(super) fn cost_bytes(&self, stored: &Stored) -> usize {
         let part = stored.base().map_or(0, |id| self.bytes(id).len() / self.uses(id));
         stored.own_bytes().len() + part
@@ -263,7 +270,7 @@ impl Bases {
         self.changed_bytes
     }
 
-    /// Counts a new value that resembles others.
+    /// Counts a new value that resembles others towards the next rebase.
     pub(super) fn count_change(&mut self, stored_bytes: usize) {
         self.changed_bytes += stored_bytes as u64;
     }
@@ -301,9 +308,10 @@ impl Bases {
         self.is_orphan(id) && self.table.get(id).orphaned_in < self.retired_below
     }
 
-    /// Makes a version the heir of its base, unless another one copies more from it.
+    /// Makes a version the heir of the base `id`, from which its replacement will be made, unless
+    /// another version copies more from the base.
     pub(super) fn offer_heir(&mut self, id: BaseId, version: FullRevision, copied_bytes: usize) {
-        // A defragmentation that was stopped may have left a successor.
+        // Keep a usable successor that an interrupted defragmentation has left.
         if self.successor(id).is_some_and(|successor| !self.is_orphan(successor)) {
             return;
         }

@@ -1,7 +1,8 @@
 //! The places in key order across which no value is patched.
 //!
-//! The size of a patch tells its writer how much the value has in common with the base. So a key
-//! may use only a base that comes from a key with the same readers.
+//! The size of a patch, which shows in the store's size, tells its writer how much the value has in
+//! common with the base. That would leak the content of values that the writer may not read. So a
+//! key may use only a base that comes from a key with the same readers.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Included};
@@ -41,7 +42,7 @@ pub(super) fn is_across(mvcc: &Mvcc, key: &[u8], record: RecordId) -> bool {
         && (is_separate(key_of(mvcc, record)) || is_separate(origin_of(mvcc, record)))
 }
 
-/// Whether a boundary has come between `record` and its base.
+/// Whether `record` and the key that its base comes from are now on different sides of a boundary.
 pub(super) fn crosses(mvcc: &Mvcc, record: RecordId) -> bool {
     is_across(mvcc, key_of(mvcc, record), record)
 }

@@ -73,7 +73,8 @@ impl Builder {
             Ok(kind == Kind::Put || is_live || main == compacted)
         };
         self.mvcc.load(record, &mut LoadedBases::default(), admit).map_err(invalid)?;
-        // The source has no bases. Finding good ones only at the end could take far more memory.
+        // The source stores every value whole. Look for good bases during the import, because doing
+        // so only at the end could take far more memory.
         if rebase::is_due(&self.mvcc) {
             rebase::begin(&mut self.mvcc, rebase::Seeds::All);
             rebase::complete(&mut self.mvcc);
@@ -88,7 +89,8 @@ impl Builder {
             self.mvcc.compaction.loaded(Revision::NEVER);
             self.mvcc.advance_compacted(self.mvcc.compacted);
             while self.mvcc.compact_slice(usize::MAX / 2) {}
-            // The source's hash of that compaction covered versions that it has already removed.
+            // Forget the hash of that compaction. It would differ from the source's, which covered
+            // versions that the source has already removed.
             self.mvcc.compaction.hashes = Default::default();
         }
         rebase::begin_defragment(&mut self.mvcc);

@@ -12,17 +12,17 @@ use super::value::ValueRef;
 use crate::limits::NEIGHBOUR_BASES_TRIED_MAX;
 use crate::patch::{Matcher, is_candidate};
 
-/// A patch of one copy has no more than this.
+/// The maximum size of a patch that consists of a single copy.
 pub(super) const COPY_BYTES_MAX: usize = 16;
-/// Each step away in key order is expected to add this part of the value to a patch.
+/// Each step away in key order is expected to add the value's size divided by this to a patch.
 const DISTANCE_DIVISOR: usize = 256;
-/// No further base is tried to save less than this part of the value.
+/// No further base is tried if it is expected to save less than the value's size divided by this.
 const SLACK_DIVISOR: usize = 16;
 
 /// The patch of a shared value. A value that equals its base has none.
 pub(super) type StoredPatch = Option<Arc<[u8]>>;
 
-/// Versions whose bases may be tried, each after the size of patch to expect.
+/// Versions whose bases may be tried, as (expected size of the patch, record).
 pub(super) type Candidates = SmallVec<[(usize, RecordId); 32]>;
 
 /// The search for the base of one value.
@@ -57,7 +57,8 @@ impl<'a> Choice<'a> {
             + distance * size / DISTANCE_DIVISOR
     }
 
-    /// Whether the best patch is not much larger than `bytes`.
+    /// Whether a patch has been found that is not much larger than `bytes`, so that trying for a
+    /// patch of that size is not worthwhile.
     pub(super) fn is_near(&self, bytes: usize) -> bool {
         self.best.is_some() && self.bytes_max <= bytes + self.value.len() / SLACK_DIVISOR
     }

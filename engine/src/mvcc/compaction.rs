@@ -39,12 +39,13 @@ use super::view::Kind;
 /// The extra cost, in steps, of removing a key with its last record: that needs a tree search.
 const KEY_STEPS: usize = 3;
 
-/// What the readers in progress need.
+/// The revisions that reads and exports in progress have pinned, and whose versions removal must
+/// therefore keep.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Pinned {
     /// The lowest pinned revision. No pass starts for a compaction above it.
     pub(crate) lowest: Option<Revision>,
-    /// The same without exports. Trimming stops there.
+    /// The lowest revision that a read has pinned, not counting exports. Trimming stops there.
     pub(crate) lowest_read: Option<Revision>,
     /// The newest revision in an export. Trimming spares the records up to it.
     pub(crate) exported: Option<Revision>,
@@ -67,15 +68,15 @@ pub(super) struct Compaction {
     keeps_any: bool,
     queued: VecDeque<Revision>,
     is_hurried: bool,
-    /// During a pause, the revision at which it began.
+    /// While removal is paused for a checkpoint, the store's revision when the pause began.
     paused_at: Option<Revision>,
-    /// The revision up to which trimming has spared all records.
+    /// The exported revision for which `trim_next` is valid. Trimming spares all records up to it.
     trim_after: Revision,
     /// The main and sub revision of the next record to trim.
     trim_next: (Revision, u32),
     /// An estimate of the stored bytes that the current and the queued passes have yet to free.
     removable_bytes: u64,
-    /// The same in logical bytes.
+    /// Like `removable_bytes`, with every value counted in full.
     removable_logical_bytes: u64,
     /// The holes that trimming has left in the revision log since the last sweep.
     trimmed_count: u64,
@@ -100,7 +101,8 @@ enum Stage {
     Repack(RepackCursor),
 }
 
-/// The hash of the swept records, and the survivors among them.
+/// The hash of the records swept so far, and the checksums of the puts among them that the
+/// compaction keeps.
 #[derive(Debug)]
 struct PassHash {
     hasher: Hasher,
@@ -164,7 +166,8 @@ impl Mvcc {
 
     /// Raises the compacted revision and schedules the removal.
     pub(super) fn advance_compacted(&mut self, at: Revision) {
-        // A running pass may only have been paced, so it is not behind until another one waits.
+        // A running pass may just be spread out on purpose, so removal counts as behind only if it
+        // is paused or another compaction is already waiting.
         let is_behind = self.compaction.paused_at.is_some() || !self.compaction.queued.is_empty();
         if is_behind && self.compaction.removable_bytes >= REMOVAL_BACKLOG_BYTES_MAX {
             self.hurry_removal();
@@ -249,9 +252,11 @@ impl Mvcc {
         self.has_pending_removal() && !self.removal_is_blocked()
     }
 
-    /// Advances trimming by about `steps` records. Returns true if work remains.
+    /// Advances trimming by about `steps` records. Trimming frees the compacted puts that are newer
+    /// than the export which holds up the passes. Returns true if work remains.
     ///
-    /// Tombstones stay, because an older put of the key may have to stay for the export.
+    /// Tombstones stay: an older put of the key may have to stay for the export, and without its
+    /// tombstone the key would look live again.
     fn trim(&mut self, mut steps: usize) -> bool {
         let Compaction { paused_at, pinned, trim_after, trim_next, .. } = &mut self.compaction;
         let Some(exported) = pinned.exported.max(*paused_at) else { return false };
@@ -350,7 +355,8 @@ impl Mvcc {
         Some(Pass { target, stage })
     }
 
-    /// No record below the last swept revision has a predecessor or is a tombstone.
+    /// A sweep that computes no hash. It starts at the last swept revision, because no older record
+    /// has a predecessor or is a tombstone, so there is nothing to remove below it.
     fn sweep_without_hash(&self) -> Stage {
         Stage::Sweep { hash: None, next: self.log.cursor(self.compaction.swept, 0) }
     }
@@ -359,7 +365,8 @@ impl Mvcc {
         let mut hasher = Hasher::new(self.compaction.swept, target, self.bump());
         hasher.trusts_patches = true;
         hasher.keeps_any = self.compaction.keeps_any || self.keeps_tombstone(target);
-        // In these cases the older part of the hash has more than the survivors.
+        // In these cases the hash covers older records that the stored checksums of the survivors
+        // lack. Drop those checksums, so that the sweep hashes from the oldest record on.
         let covered = self.compaction.survivors.covered();
         if !hasher.keeps_any || self.bump().is_some_and(|bump| bump < covered) {
             self.compaction.survivors = Survivors::default();
@@ -469,7 +476,7 @@ impl Mvcc {
     }
 }
 
-/// An estimate of the quota and of the memory that the pending removal frees.
+/// An estimate of how much of the quota, and how much memory, the pending removal will free.
 pub(crate) fn held_bytes(mvcc: &Mvcc) -> (u64, u64) {
     let Compaction { removable_logical_bytes, removable_bytes, trimmed_count, .. } =
         mvcc.compaction;
@@ -477,7 +484,8 @@ pub(crate) fn held_bytes(mvcc: &Mvcc) -> (u64, u64) {
     (removable_logical_bytes * quota_percent / 100, removable_bytes + trimmed_count * RECORD_BYTES)
 }
 
-/// Advances the `Combine` stage. Returns true once `older` has all earlier survivors.
+/// Advances the `Combine` stage. Returns true once `older` has the checksum of all puts that
+/// earlier compactions have kept and that still exist.
 fn combine_step(mvcc: &mut Mvcc, older: &mut Combined, left: &mut usize) -> bool {
     let mut survivors = std::mem::take(&mut mvcc.compaction.survivors);
     let is_done = survivors.combine_step(mvcc, older, left);

@@ -1,12 +1,14 @@
 //! The parts of a large response that are built only while it is sent.
 //!
-//! A response of a million key-values shares whole values with the store. Building its patches at
-//! once could take ten times the store's memory, and so could building one patch for each of the
-//! thousands of commands in a batch. So after the first `BUILT_BYTES_MAX`, such a key-value has no
-//! value, and a negative create revision that names its entry here.
+//! A response of a million key-values shares whole values with the store, but a value that is
+//! stored as a patch must be built. Building them all at once could take ten times the store's
+//! memory, and so could building one for each of the thousands of commands in a batch. So after the
+//! first `BUILT_BYTES_MAX`, such a key-value gets no value, and a negative create revision that is
+//! the index of its entry here.
 //!
-//! The deletes of one command return at most `DELETE_KVS_MAX` key-values. For the others of a
-//! range, `prev_kvs` ends with one that has no key, and whose version names a [`Deleted`] here.
+//! The deletes of one command return at most `DELETE_KVS_MAX` key-values directly. If a range has
+//! more, `prev_kvs` ends with a placeholder that has no key, and whose version is the index of a
+//! [`Deleted`] here.
 
 use ringbolt_proto::etcdserverpb::response_op::Response;
 use ringbolt_proto::etcdserverpb::{DeleteRangeResponse, TxnResponse};
@@ -20,11 +22,11 @@ use crate::limits::REFERENCED_VALUE_BYTES_MIN;
 /// The patches of one response are built at once up to this size.
 const BUILT_BYTES_MAX: usize = REFERENCED_VALUE_BYTES_MIN;
 
-/// What one response lacks.
+/// The values and `prev_kvs` that are left out of one response until it is sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deferred {
     built_bytes: usize,
-    /// Each with the create revision of its key-value.
+    /// The deferred values, each with the real create revision of its key-value.
     values: Vec<(i64, Value)>,
     deleted: Vec<Deleted>,
 }
@@ -33,7 +35,7 @@ impl Deferred {
     /// The memory of one deferred value.
     pub const VALUE_BYTES: usize = size_of::<(i64, Value)>();
 
-    /// For a response in which even the first patch is deferred.
+    /// For a response in which every value that is stored as a patch is deferred, even the first.
     #[inline]
     #[must_use]
     pub fn all_patches() -> Deferred {
@@ -91,19 +93,20 @@ impl Deferred {
         Some(value)
     }
 
-    /// Like [`Deferred::take`], but also takes a value that `kv` has.
+    /// Like [`Deferred::take`], but if the value is not deferred, moves it out of `kv`.
     pub fn take_any(&mut self, kv: &mut KeyValue) -> Value {
         self.take(kv).unwrap_or_else(|| std::mem::take(&mut kv.value).into())
     }
 
-    /// Makes `deleted` the rest of `prev_kvs`.
+    /// Appends a placeholder to `prev_kvs` that stands for the versions in `deleted`.
     pub(crate) fn push_deleted(&mut self, prev_kvs: &mut Vec<KeyValue>, deleted: Deleted) {
         let version = i64::try_from(self.deleted.len()).expect("a count");
         prev_kvs.push(KeyValue { version, ..KeyValue::default() });
         self.deleted.push(deleted);
     }
 
-    /// Takes the rest of `prev_kvs`, if that is in the revision log.
+    /// If `prev_kvs` ends with a placeholder, removes it and returns the cursor over the remaining
+    /// key-values, which are still in the revision log.
     pub fn take_deleted(&mut self, prev_kvs: &mut Vec<KeyValue>) -> Option<Deleted> {
         let index = usize::try_from(prev_kvs.pop_if(|kv| kv.key.is_empty())?.version).ok()?;
         Some(std::mem::take(&mut self.deleted[index]))

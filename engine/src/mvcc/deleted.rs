@@ -8,8 +8,8 @@ use super::Mvcc;
 use super::view::{VersionRef, live};
 use crate::Revision;
 
-/// A cursor over the versions that one delete has ended. A compaction at its revision or later
-/// removes them, so the reader must hold a pin from before the delete.
+/// A cursor over the versions that one delete has deleted. A compaction at its revision or later
+/// removes them, so the reader must have pinned a revision from before the delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deleted {
     pub(crate) revision: Revision,

@@ -111,7 +111,8 @@ pub(super) fn start_chunk(first: bool, revision: Revision, compacted: Revision) 
     out
 }
 
-/// Notes that the writer has chosen which values are patches. An import then makes no others.
+/// Marks a chunk as written by a store that has already chosen which values are patches. An import
+/// then leaves the chunk's whole values whole.
 pub(super) fn mark_shared(chunk: &mut [u8]) {
     chunk[0] = FORMAT;
 }

@@ -75,7 +75,7 @@ impl Digest {
         Digest { crc: crc32c::crc32c_append(self.crc, bytes), bytes: self.bytes + bytes.len() }
     }
 
-    /// The record of a bump has a key and no value.
+    /// Adds the record that etcdutl's `--bump-revision` has left. It has a key and no value.
     fn with_bump(self, bump: Revision) -> Digest {
         self.with(&bump.0.to_be_bytes()).with(b"_").with(&[0; 8])
     }
@@ -92,7 +92,8 @@ pub(super) struct Hasher {
     pub(super) keeps_any: bool,
     /// Whether a patched value is hashed by its stored checksum, instead of being read.
     pub(super) trusts_patches: bool,
-    /// The record of [`Mvcc::bump`], until it is hashed.
+    /// The revision of the empty record of etcdutl's `--bump-revision` ([`Mvcc::bump`]), until that
+    /// record is hashed.
     bump: Option<Revision>,
     scratch: Vec<u8>,
 }
@@ -130,8 +131,9 @@ impl Hasher {
         own
     }
 
-    /// Like etcd, this skips records above the hash's revision, records at or below the compacted
-    /// revision that are not kept, and tombstones at exactly the compacted revision.
+    /// Whether the record belongs in the hash. Like etcd, this skips records above the hash's
+    /// revision, records at or below the compacted revision that are not kept, and tombstones at
+    /// exactly the compacted revision.
     fn admit(&mut self, event: &EventRef<'_>, kept: bool) -> bool {
         if let Some(bump) = self.bump.take_if(|bump| *bump < event.main) {
             (self.digest, self.keeps_any) = (self.digest.with_bump(bump), true);
@@ -170,7 +172,7 @@ impl Hasher {
         if self.scratch.is_empty() { digest } else { digest.with(&self.scratch) }
     }
 
-    /// `older` has the records before the first one that was fed.
+    /// Completes the hash. `older` is the digest of the records before the first one that was fed.
     pub(super) fn finish(&self, older: Digest) -> HashKv {
         let all = Digest::default().with(BUCKET).then(older).then(self.digest);
         HashKv {
@@ -182,8 +184,9 @@ impl Hasher {
 }
 
 impl Mvcc {
-    /// The revision of the empty record that etcdutl's `--bump-revision` has left, while the store
-    /// must equal that of etcd's members. They keep the record for good, and hash it.
+    /// The revision of the empty record that etcdutl's `--bump-revision` has left, as long as this
+    /// store must hash like those of the etcd members in its cluster. They keep the record for
+    /// good, and hash it.
     #[must_use]
     pub fn bump(&self) -> Option<Revision> {
         self.imported_bump.filter(|_| self.keeps_bump)

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use crate::Revision;
 use crate::limits::HISTORY_MARK_BYTES;
 
-/// The size of records with their whole values, and in memory. A base counts with the last key
-/// that stops using it.
+/// The size of some records, with every value counted in full and as stored in memory. A shared
+/// base is counted when the last key stops using it for its current value.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Size {
     pub(super) logical: u64,
@@ -34,7 +34,7 @@ pub(super) struct ObsoleteBytes {
     tombstone_bytes: u64,
     /// Earlier revisions above the compacted one, oldest first.
     marks: VecDeque<Mark>,
-    /// The total at which the next mark is due.
+    /// The total at which the next entry of `marks` is recorded.
     next_mark_total: u64,
     /// The totals at the compacted revision.
     compacted: Mark,

@@ -85,7 +85,7 @@ impl<'a> KvField<'a> {
         put_length_prefix(out, VALUE_FIELD, self.value_bytes);
     }
 
-    /// Appends what follows them.
+    /// Appends what follows the bytes of the value.
     #[inline]
     pub fn append_after_value(&self, out: &mut Vec<u8>) {
         put_tagged(out, LEASE_FIELD << 3, self.lease.cast_unsigned());
@@ -118,7 +118,8 @@ fn put_tagged(out: &mut Vec<u8>, tag: u8, mut number: u64) {
         return;
     }
     if out.capacity() - out.len() < TAGGED_VARINT_BYTES {
-        // A buffer of the exact size must not grow.
+        // The buffer may have been allocated with its exact final size, and the 16-byte write below
+        // would make it grow.
         out.push(tag);
         return encode_varint(number, out);
     }

@@ -79,14 +79,16 @@ impl Mvcc {
         Ok(())
     }
 
-    /// The live keys that have a lease. In revision order no other key has to be read.
+    /// The live keys that have a lease. This scans the revision log, so that the keys without a
+    /// lease need not be read.
     pub(crate) fn leased_keys(&self) -> impl Iterator<Item = (LeaseId, &Bytes)> {
         let versions = self.log.iter_from(Revision(0), 0).map(|id| self.log.get(id));
         let leased = versions.filter(|it| it.next == NO_RECORD && it.lease != LeaseId(0));
         leased.map(|version| (version.lease, &self.keys.get(version.key).bytes))
     }
 
-    /// A whole value is shared like that of a put, unless the store has sharing off.
+    /// Decides how to store a value that was loaded whole. Like the value of a put, it may become a
+    /// patch, unless the store has sharing off.
     fn load_whole(
         &mut self,
         position: &Position,
@@ -127,7 +129,8 @@ impl Mvcc {
         }
         let base_bytes = if id.is_none() { bytes.len() } else { 0 };
         self.log.bases.count_change(base_bytes + patch_bytes(&patch));
-        // A stream has no origins. For an orphan, the first key that uses it stands in.
+        // A stream does not say which key a base comes from. The first key that uses the base
+        // counts as its origin, until a key turns up whose value is the base itself.
         let base = *id.get_or_insert_with(|| self.log.bases.insert(bytes.clone(), key.clone()));
         if patch.is_none() {
             self.log.bases.set_origin(base, key.clone());

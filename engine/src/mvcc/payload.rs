@@ -1,4 +1,5 @@
-//! Encoded bytes whose large values are still the store's, so that another shard can copy them.
+//! Encoded bytes that refer to the store's large values instead of copying them, so that the
+//! copying can be left to the connection's shard.
 //!
 //! ```text
 //! literal:  [tags, key, revisions ▼ lease][tags, key, revisions, a small value][… ▼ …]
@@ -14,7 +15,7 @@ use super::value::{Value, ValueRef};
 pub struct Payload {
     /// All bytes but the referenced values. Only append to it.
     pub literal: Vec<u8>,
-    /// Each with the offset in `literal` at which it belongs.
+    /// The referenced values, each with the offset in `literal` at which it belongs.
     values: Vec<(usize, Value)>,
     values_bytes: usize,
 }

@@ -184,8 +184,8 @@ pub(super) enum ChainSearch<'a> {
 }
 
 impl RevisionLog {
-    /// Appends a version and links it as the head of its key's chain. Returns the size of the base
-    /// that only history keeps from now on, if there is one.
+    /// Appends a version and links it as the head of its key's chain. If the superseded version was
+    /// the last current one to use its base, returns the size of that base, and otherwise 0.
     pub(super) fn append(&mut self, keys: &mut Keys, entry: Entry) -> u64 {
         self.bases.hold(&entry.value);
         self.bases.hold_head(&entry.value);
@@ -263,7 +263,7 @@ impl RevisionLog {
         &self.record(id).value
     }
 
-    /// The same, to replace its bytes by equal ones.
+    /// Like `stored`, only for replacing the bytes with an equal copy.
     pub(super) fn stored_mut(&mut self, id: RecordId) -> &mut Stored {
         &mut self.record_mut(id).value
     }
@@ -415,7 +415,7 @@ impl RevisionLog {
         (self.order.len() - span) * CHUNK_RECORDS
     }
 
-    /// The number of chunks that a repacking pass has visited, and of all.
+    /// The number of chunks that a repacking pass has visited, and the total number.
     pub(super) fn repack_progress(&self, repack: RepackCursor) -> (usize, usize) {
         (repack.next, self.order.len())
     }
@@ -449,7 +449,7 @@ impl RevisionLog {
         keys: &mut Keys,
         repack: &mut RepackCursor,
     ) -> Option<usize> {
-        // A pass visits every chunk, so it waits until there is a new hole for each.
+        // A pass visits every chunk, so it is skipped until there are as many new holes as chunks.
         if repack.next == 0 && self.new_holes < self.order.len() {
             return None;
         }
@@ -483,7 +483,7 @@ impl RevisionLog {
         Some(if sparse { self.close_holes(keys, chunk) } else { 0 })
     }
 
-    /// See [`super::Discarded`].
+    /// Frees about `count` records of a [`super::Discarded`] store. Returns false if none was left.
     pub(super) fn drop_some(&mut self, count: usize) -> bool {
         self.chunks.drop_last(count.div_ceil(CHUNK_RECORDS))
             || self.extras.drop_last(count)

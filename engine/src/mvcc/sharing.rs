@@ -1,8 +1,9 @@
 //! Decides how a new value is stored.
 //!
-//! A value tries the base of its key's last version. Unless that gives a good patch, it tries the
-//! best bases of the keys around it. A whole value becomes a base when the first patch uses it.
-//! Only the stored size shows these choices, which therefore stay within `boundaries.rs`.
+//! A put first tries the base of its key's last version. Unless that gives a good patch, it tries
+//! the best bases of the keys around it. A whole value becomes a base when the first patch uses it.
+//! These choices show only in the stored size, but that could leak what other values contain, so
+//! they never cross a boundary between permissions (`boundaries.rs`).
 
 use bytes::Bytes;
 
@@ -17,7 +18,7 @@ use super::{Mvcc, rebase};
 use crate::limits::{DRIFT_DIVISOR, NEIGHBOUR_VALUE_BYTES, NEIGHBOURS_PER_SIDE_MAX};
 use crate::patch::{Backoff, Matcher, is_candidate, is_patchable, worthwhile_bytes};
 
-/// Patches whose sizes differ by more than this part are not compared.
+/// Two patches are not compared if their sizes differ by more than the size divided by this.
 const ALIKE_DIVISOR: usize = 8;
 
 /// The state of the search for patches.
@@ -151,8 +152,8 @@ impl Mvcc {
                 .is_some()
     }
 
-    /// The same for the keys around a new value: several have a patch like `patch` against the base
-    /// of `chosen`, and these have taken half a value.
+    /// Like `has_drifted`, for the keys around a new value: several have a patch like `patch`
+    /// against the base of `chosen`, and together these take half the size of a value.
     fn have_drifted(
         &mut self,
         near: &Candidates,
@@ -178,7 +179,7 @@ impl Mvcc {
         rebase::may_share(self, writer, record).then_some(record)
     }
 
-    /// The base of a record, which its value becomes if that is whole.
+    /// The base of a record. If the record's value is whole, that value first becomes a base.
     pub(super) fn base_of(&mut self, record: RecordId) -> BaseId {
         match self.log.stored(record).clone() {
             Stored::Shared { base, .. } => base,

@@ -69,10 +69,12 @@ pub struct Mvcc {
     pub(super) open_keys: OpenKeys,
     /// The last revision that was reached without events, by an import or a fence; 0 if none.
     pub(crate) jumped_to: Revision,
-    /// The record that an import has found, and whether it counts; see [`Mvcc::bump`].
+    /// The revision of the empty record of etcdutl's `--bump-revision`, if an import has found one.
+    /// `keeps_bump` says whether it is hashed and exported; see [`Mvcc::bump`].
     pub(crate) imported_bump: Option<Revision>,
     pub(crate) keeps_bump: bool,
-    /// Whether only the revisions are left of the store; see `State::unload`.
+    /// Whether the keys have been freed to make room for a snapshot, so that only the revision
+    /// numbers are left; see `State::unload`.
     pub(crate) is_unloaded: bool,
 }
 
@@ -132,7 +134,7 @@ impl Mvcc {
         self.size
     }
 
-    /// The part of `dbSize`: every put with its whole value, and each key once.
+    /// This store's part of `dbSize`: every put with its whole value, and each key once.
     ///
     /// Tombstones do not count, nor does a key that has only its tombstone left. A compaction keeps
     /// the tombstones of its own revision, so they could otherwise keep an emptied store full.
@@ -141,7 +143,8 @@ impl Mvcc {
         self.db_size
     }
 
-    /// The *stored* size: what they take in memory, with patches and bases as they are.
+    /// The *stored* size: what keys, values and history take in memory, with patches and bases as
+    /// they are.
     #[inline]
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
@@ -176,8 +179,8 @@ impl Mvcc {
         }
     }
 
-    /// What an export grows by if up to `count_max` live keys of the average length are deleted,
-    /// or fewer if they are long.
+    /// How much an export grows by tombstones if up to `count_max` live keys of the average length
+    /// are deleted. At most `DISK_TOMBSTONE_KEY_BYTES_MAX` of each key count.
     #[must_use]
     pub fn tombstone_bytes(&self, count_max: u64) -> u64 {
         let average = self.key_bytes.div_ceil(self.indexed_keys_count().max(1));
@@ -420,7 +423,7 @@ impl Mvcc {
         };
         let (revision, id) = (entry.main, entry.key);
         self.db_size += db_record_bytes(entry.kind, value_bytes);
-        // A live key is counted already, and stays so.
+        // The bytes of a live key are already in `db_size`, and stay there.
         let counted = before.is_none().then(|| self.db_key_bytes(id));
         superseded.stored += self.log.append(&mut self.keys, entry);
         self.db_size += counted.map_or(0, |counted| self.db_key_bytes(id) - counted);
@@ -439,7 +442,8 @@ impl Mvcc {
     pub(super) fn remove_record(&mut self, id: RecordId) -> bool {
         let Version { key, kind, value, next, .. } = self.log.get(id);
         let value_bytes = value.len();
-        // Only a key's newest two records matter, and the newest may not be in the CPU cache.
+        // Only a key's newest two records decide whether the key counts in `db_size`. Skip the
+        // check for older ones, because the newest record may not be in the CPU cache.
         let is_recent = next == NO_RECORD || next == self.keys.get(key).head;
         let counted = is_recent.then(|| self.db_key_bytes(key));
         self.log.remove(&mut self.keys, id);
@@ -509,7 +513,8 @@ impl Mvcc {
             size += RECORD_BYTES + version.value.len() as u64;
             id = version.prev;
             let older = if id == NO_RECORD { None } else { Some(self.log.get(id)) };
-            // Trimming leaves gaps among the compacted versions.
+            // A hurried removal frees compacted versions out of order, which leaves gaps among
+            // them.
             let is_compacted = version.main <= self.compacted && self.is_removal_hurried();
             match older.filter(|_| !is_compacted) {
                 Some(older) if older.kind == Kind::Put && version.kind == Kind::Put => {

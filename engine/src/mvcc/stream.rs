@@ -32,7 +32,7 @@ pub enum ExportForm {
 /// The bases that a stream holds so far.
 #[derive(Clone, Debug, Default)]
 struct ExportedBases {
-    /// The name and the number of each, by its id.
+    /// For each base id, the base that had it and its number in the stream.
     by_id: Vec<(BaseName, u32)>,
     count: u32,
 }
@@ -190,8 +190,8 @@ impl Chunk {
         Ok(Chunk { header, records })
     }
 
-    /// Replaces the copy of each value or base that `other` has at the same revision by a reference
-    /// to it. A store that is built beside `other` then takes memory only for what differs.
+    /// Makes each value or base that `other` also has at the same revision share the memory of
+    /// `other`. A store that is built beside `other` then takes memory only for what differs.
     pub fn share_values_with(&mut self, other: &Mvcc) {
         for record in self.records.iter_mut().filter(|it| it.main <= other.revision) {
             let (RecordValue::Whole(own) | RecordValue::Shared(RecordBase::New(own), _)) =
@@ -256,7 +256,8 @@ impl Importer {
         self.check_chunk_header(&chunk.header)?;
         let whole_below_bytes = self.mvcc.whole_below_bytes();
         if chunk.header.is_shared {
-            // Its writer may have left values whole because of boundaries, which are unknown here.
+            // Make no new patches. The writer may have left values whole because they lie across a
+            // boundary between permissions, and the boundaries are unknown here.
             self.mvcc.set_sharing(false);
         }
         for record in chunk.records {

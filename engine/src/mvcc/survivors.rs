@@ -1,8 +1,8 @@
 //! Checksums of the *survivors*, the puts that past compactions have kept.
 //!
-//! The hash of a compaction covers all of them, in revision order. A CRC can be combined from those
-//! of its parts, so it is kept for *runs* of a few records and for *pages* of runs. A compaction
-//! then reads only the runs from which it has removed a record.
+//! The hash of a compaction covers all of them, in revision order. A CRC can be combined from the
+//! CRCs of its parts, so one is stored for each *run* of a few records and for each *page* of runs.
+//! A compaction then reads only the runs from which it has removed a record.
 //!
 //! ```text
 //! pages    [ digest                 ] [ stale                  ]
@@ -81,7 +81,7 @@ impl Survivors {
         self.covered = covered;
     }
 
-    /// Notes that a covered put has been removed.
+    /// Marks the run and the page of a removed put as stale. The put must be at or below `covered`.
     pub(super) fn remove(&mut self, at: FullRevision) {
         let pages = self.pages.partition_point(|page| page.first <= at);
         let page = self.pages[..pages].last_mut().expect("a covered put is in a page");
@@ -119,7 +119,7 @@ impl Survivors {
         false
     }
 
-    /// The number of pages that are combined, and of all.
+    /// The number of pages that are combined, and the total number.
     pub(super) fn progress(&self, at: &Combined) -> (usize, usize) {
         (at.page, self.pages.len())
     }
@@ -158,7 +158,7 @@ impl Run {
         fits
     }
 
-    /// Returns the steps that it took.
+    /// Recomputes the digest of a stale run. Returns the steps that it took.
     fn rehash(&mut self, mvcc: &Mvcc) -> usize {
         let (digest, steps) = digest_of(mvcc, self.first, self.count.into());
         (self.digest, self.steps, self.is_stale) = (digest, narrow(steps), false);

@@ -1,7 +1,8 @@
 //! The number and size of the live keys below chosen prefixes, and the size of their history.
 //!
-//! A new tally is counted in steps: the keys in key order, and the history in revision order. A
-//! write changes it only where the count has passed already.
+//! A *tally* holds these figures for one prefix. A new tally is counted in steps: the keys in key
+//! order, and the history in revision order. A write updates it only where the count has already
+//! passed, so that nothing is counted twice.
 
 use bytes::Bytes;
 
@@ -94,7 +95,8 @@ impl Tally {
         }
     }
 
-    /// A tombstone counts at its own revision, so that a compaction there leaves nothing.
+    /// Adds what a write makes obsolete to the history. A tombstone counts at its own revision, so
+    /// that a compaction at that revision leaves a history of 0.
     fn count_history(
         &mut self,
         at: Revision,
@@ -116,7 +118,8 @@ impl Mvcc {
         &self.tallies
     }
 
-    /// Keeps a tally for each of these prefixes. A new one is too low until it has been counted.
+    /// Keeps the counts of keys and bytes for each of these prefixes from now on. Those of a new
+    /// prefix are too low until [`Mvcc::count_tallies`] has finished.
     pub fn set_tallies(&mut self, prefixes: impl Iterator<Item = Bytes>) {
         let mut old = std::mem::take(&mut self.tallies);
         let tally = |prefix: Bytes| match old.iter().position(|tally| tally.prefix == prefix) {
@@ -209,7 +212,8 @@ mod tests {
         }
     }
 
-    /// The tally begins at any point, as after a restart, and compactions overtake its count.
+    /// The count of a prefix's history is exact wherever it begins, as after a restart, and even if
+    /// compactions overtake it.
     #[test]
     fn the_history_is_what_was_replaced_or_deleted_since_the_compaction() {
         for begin in [0, 30, 95, 100, 149] {

@@ -10,8 +10,9 @@ use bytes::Bytes;
 use crate::limits::REFERENCED_VALUE_BYTES_MIN;
 use crate::patch::{Patch, Pieces, append_checksum, compose, worthwhile_bytes};
 
-/// By how much a derived patch may exceed that of the previous version. One that grows more may
-/// miss what the value has in common with the base, so the matcher does better.
+/// By how much a patch from [`ValueRef::derive`] may exceed that of the previous version. A patch
+/// that grows more may miss what the value has in common with the base, so a new search does
+/// better.
 const DERIVED_GROWTH_BYTES_MAX: usize = 16;
 
 /// A value that is borrowed from the store.
@@ -63,8 +64,8 @@ impl<'a> ValueRef<'a> {
         self.patch.is_none().then_some(self.bytes)
     }
 
-    /// Whether a response should hold the value instead of a copy. It is charged for the value's
-    /// size, so it must not keep a much larger base alive.
+    /// Whether a response should refer to the value instead of copying it. The memory budget counts
+    /// only the value's size for the response, so it must not keep a much larger base alive.
     #[inline]
     #[must_use]
     pub fn is_worth_a_reference(self) -> bool {

@@ -60,7 +60,7 @@ impl VersionRef<'_> {
         KvField::of(self, Values::Full).body_bytes
     }
 
-    /// The same with the tag and the length of the field that holds it.
+    /// Like `encoded_bytes`, with the tag and the length of the field that holds the `KeyValue`.
     #[must_use]
     pub fn field_bytes(&self) -> usize {
         KvField::of(self, Values::Full).size()

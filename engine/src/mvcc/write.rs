@@ -35,8 +35,8 @@ pub(super) struct OpenKeys {
     span: Option<(KeyId, KeyId)>,
 }
 
-/// The keys of `range` at the current revision, or more. While a write is open, an exact count
-/// would go through all its changes.
+/// An upper bound on the number of live keys in `range` at the current revision. While a write
+/// transaction is open, an exact count would have to go through all its changes.
 #[must_use]
 pub fn count_max(mvcc: &Mvcc, range: &KeyRange) -> u64 {
     let (live, key) = (mvcc.tree.count(&mvcc.keys, range), |id| &mvcc.keys.get(id).bytes);
@@ -165,7 +165,8 @@ impl Write<'_> {
         previous
     }
 
-    /// Deletes the live ones of a few ascending `keys`, and shows `read` each ended version.
+    /// Deletes those of a few ascending `keys` that are live, and calls `read` with each deleted
+    /// version.
     pub fn delete_keys<'k>(
         &mut self,
         keys: impl IntoIterator<Item = &'k [u8]>,
@@ -176,8 +177,8 @@ impl Write<'_> {
         self.append_tombstones(&ids, read);
     }
 
-    /// The same for some of the first `count_max` live keys of `range`. Returns their number, which
-    /// is 0 only if there is none.
+    /// Like `delete_keys`, for up to `count_max` of the first live keys of `range`. Returns the
+    /// number deleted, which is 0 only if the range has no live key.
     pub fn delete_first(
         &mut self,
         range: &KeyRange,
@@ -200,7 +201,8 @@ impl Write<'_> {
         for batch in ids.chunks(PREFETCH_BATCH) {
             if batch.len() > 1 {
                 self.mvcc.prefetch_newest(batch, Values::KeysOnly);
-                // Also the size of each patch, and the end of each key.
+                // Also prefetch the header of each patch, which has the value's size, and the end
+                // of each key.
                 let keys = batch.iter().map(|id| self.mvcc.keys.get(*id));
                 let loads = keys.map(|key| {
                     let patch = self.mvcc.log.value(key.head).patch.and_then(|it| it.first());

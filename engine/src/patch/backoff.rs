@@ -11,7 +11,8 @@ const SKIPPED_BITS_MAX: u8 = 7;
 const PREFIX_SLASHES: usize = 3;
 const PREFIX_BYTES_MAX: usize = 64;
 
-/// The recent results of searches, by a hash of the prefix and the magnitude of the value.
+/// The recent results of searches, by a hash of the key's prefix and the order of magnitude of the
+/// value's size.
 #[derive(Debug)]
 pub(crate) struct Backoff([Slot; SLOTS]);
 
@@ -34,7 +35,8 @@ impl Default for Backoff {
 impl Backoff {
     /// Whether to search for a patch of this key's value.
     pub(crate) fn attempt(&mut self, key: &[u8], value_bytes: usize) -> Option<Attempt> {
-        // Below a long prefix all resources have one hash, and events must not stop pods.
+        // The value's size is part of the index, because below a long prefix all Kubernetes
+        // resources have the same hash, and failures for events must not stop the search for pods.
         let index = (slot_of(key) + value_bytes.max(1).ilog2() as usize) % SLOTS;
         let slot = &mut self.0[index];
         let is_due = slot.to_skip == 0;

@@ -45,8 +45,8 @@ pub(crate) fn append_checksum(crc: u32, appended: u32, size: usize) -> u32 {
     digits.fold(crc, |crc, (powers, digit)| multiply(crc, powers[usize::from(digit)])) ^ appended
 }
 
-/// An integer product of every fourth bit leaves room for its carries, which are masked out.
-/// Source: BearSSL's `ghash_ctmul`.
+/// Multiplies two polynomials modulo `POLYNOMIAL`. It uses integer products of every fourth bit,
+/// which leave room for their carries, and masks the carries out. Source: BearSSL's `ghash_ctmul`.
 const fn multiply(one: u32, other: u32) -> u32 {
     const BITS: u64 = 0x1111_1111_1111_1111;
     let (one, other) = (one as u64, other as u64);
@@ -66,7 +66,8 @@ const fn multiply(one: u32, other: u32) -> u32 {
 
 #[cfg(test)]
 mod tests {
-    /// The hash of a compaction appends the checksum of a whole store.
+    /// The hash of a compaction appends the checksum of a whole store, so even huge sizes must give
+    /// the same result as the crate `crc32c`.
     #[test]
     fn any_size_combines_as_in_the_crate() {
         for size in (0..usize::BITS).step_by(3).map(|shift| usize::MAX >> shift) {

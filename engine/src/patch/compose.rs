@@ -23,8 +23,8 @@ struct Writer {
     copy: std::ops::Range<usize>,
 }
 
-/// The patch that makes from the base of `first` what `second` makes from the value of `first`, if
-/// it has at most `bytes_max`. `second` must be valid for that value.
+/// A single patch that has the effect of applying `first` and then `second`, if it has at most
+/// `bytes_max`. `second` must be valid for the value that `first` makes.
 pub(crate) fn compose(first: Patch<'_>, second: Patch<'_>, bytes_max: usize) -> Option<Vec<u8>> {
     // The parts of the value of `first`, each with the offset of its end.
     let (mut middle, mut end) = (SmallVec::<[(Part<'_>, usize); PARTS_USUAL]>::new(), 0);

@@ -1,9 +1,10 @@
 //! Makes a base that is nearer to a family of values than any one of them is.
 //!
-//! If each value differs from a common original in other places, a patch against one of the values
-//! has the differences of both, and is twice as large as a patch against the original. The values
-//! can vote the original back: where most of them replace a part of the base with the same bytes,
-//! those bytes go into the base. So the result has no byte that the values or the first base lack.
+//! If each value differs from a common original in different places, a patch against one of the
+//! values has the differences of both, and is twice as large as a patch against the original. A
+//! majority vote can reconstruct the original: where most of the values replace a part of the base
+//! with the same bytes, those bytes go into the base. So every byte of the result comes from the
+//! values or from the first base.
 
 use std::borrow::Cow;
 
@@ -12,9 +13,10 @@ use super::{Matcher, Patch, is_patchable};
 /// The first vote has only this many values, so that a family without a common original costs few
 /// searches.
 const FIRST_VOTERS: usize = 4;
-/// A vote must save this part of the voters' patches.
+/// A new base must save at least the size of the voters' patches divided by this.
 const GAIN_DIVISOR: usize = 8;
-/// An edit that removes this much more than it inserts is a jump to a match by chance.
+/// An edit that skips this much more of the base than it inserts is ignored. It is probably a jump
+/// to a place that matches by chance.
 const JUMP_BYTES: usize = 64;
 
 /// What a value has in place of a part of the base.
@@ -39,7 +41,8 @@ pub(crate) fn consensus(
     is_patchable(best.len()).then_some(best)
 }
 
-/// Applies each edit that has more votes than the bytes that it replaces.
+/// Makes a new base by applying each edit that more values make than keep the bytes it replaces.
+/// Returns `None` if that saves too little.
 fn vote(matcher: &mut Matcher, base: &[u8], values: &[Cow<'_, [u8]>]) -> Option<Vec<u8>> {
     // For each byte of the base, the number of values that copy it.
     let mut copies = vec![0; base.len()];

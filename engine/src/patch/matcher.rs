@@ -6,12 +6,13 @@
 use super::format;
 
 const BLOCK_BYTES: usize = 16;
-/// How far a replaced field is followed once the index exists.
+/// How far the search looks for the end of a replaced field once the base is indexed.
 const NEAR_BYTES: usize = 32;
-/// Before that, it is followed for this part of the value.
+/// Before the base is indexed, it looks as far as the value's size divided by this.
 const FAR_DIVISOR: usize = 16;
 const NEAR_STRIDE_BYTES: usize = 4;
-/// The probe looks up this many places of the value, and gives up with fewer than `PROBE_HITS_MIN`.
+/// `Search::probe` samples this many places of the value. With fewer than `PROBE_HITS_MIN` of them
+/// in the base, the search gives up.
 const PROBE_PLACES: usize = 8;
 const PROBE_HITS_MIN: usize = 2;
 
@@ -113,14 +114,16 @@ impl Search<'_> {
         block(self.value, done.value)?;
         if self.index_bits == 0 {
             self.index_base();
-            // The probe can miss a value that shares less than half.
+            // Sampling can miss a value that shares less than half of its bytes, so it is used only
+            // if such a value's patch would be too large anyway.
             let is_demanding = room <= self.value.len() / 2;
             if is_demanding && done.value < self.value.len() / 4 && !self.probe() {
                 *self.is_unrelated = true;
                 return None;
             }
         }
-        // A match is extended backwards, by less than a block.
+        // Look one block beyond `room`, because a match is later extended backwards by less than a
+        // block.
         for gap in 0..room.saturating_add(BLOCK_BYTES) {
             let (value, base) = (done.value + gap, done.base + gap);
             let wanted = block(self.value, value)?;

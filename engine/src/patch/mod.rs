@@ -33,7 +33,8 @@ pub(crate) fn is_candidate(base_bytes: usize, value_bytes: usize) -> bool {
     is_patchable(base_bytes) && (value_bytes / 2..=value_bytes / 2 * 3).contains(&base_bytes)
 }
 
-/// The size of the largest patch that is worth more than a new base.
+/// The size of the largest patch that is better than storing the value whole, as a possible new
+/// base.
 pub(crate) fn worthwhile_bytes(value_bytes: usize) -> usize {
     value_bytes / PATCH_SIZE_DIVISOR
 }

@@ -69,7 +69,8 @@ fn patches_are_as_small_as_the_change() {
     assert_eq!(diff(&base, &[&base[..7_000], &noise(3, 3_000)].concat(), 2_500), None);
 }
 
-/// Other prefixes go on, and the first success ends the pause.
+/// Failed searches below one prefix make further searches there rare. Other prefixes are not
+/// affected, and the first success ends the pause.
 #[test]
 fn a_prefix_without_patches_is_searched_seldom() {
     let mut backoff = Backoff::default();
@@ -96,7 +97,8 @@ fn a_checksum_is_appended_without_its_bytes() {
 }
 
 proptest! {
-    /// Also with repeated blocks, and with a matcher that has indexed another base before.
+    /// A patch always decodes to its value, also with repeated blocks, and with a matcher that has
+    /// indexed another base before.
     #[test]
     fn a_patch_makes_its_value(
         seeds in prop::array::uniform3(any::<u64>()),
@@ -117,7 +119,8 @@ proptest! {
         }
     }
 
-    /// Also if the second patch reorders or repeats what the first has made.
+    /// A composed patch makes the same value as the two patches in turn, also if the second
+    /// reorders or repeats what the first has made.
     #[test]
     fn two_patches_make_one(
         seeds in prop::array::uniform3(any::<u64>()),

@@ -1,8 +1,9 @@
 //! Chooses the values from which a new base is made, if no single value is a good base for them.
 //! See `patch/consensus.rs`.
 //!
-//! Such a base is an orphan from the start. So each defragmentation makes it anew from the values
-//! that are stored then, and deleted bytes do not outlast that.
+//! Such a base is no version's own value, so it is an orphan from the start. Each defragmentation
+//! therefore makes it anew from the values that are stored then, and no deleted bytes survive in
+//! it.
 
 use bytes::Bytes;
 
@@ -13,7 +14,8 @@ use crate::mvcc::owned::owned;
 use crate::mvcc::revision_log::RecordId;
 use crate::patch::{consensus, is_candidate};
 
-/// A base that suits the first of the `others` clearly better than the value of `seed` does.
+/// Makes a new base from the value of `seed` and those of the first few `others`. Returns `None`
+/// unless it gives them clearly smaller patches than the value of `seed` does.
 pub(super) fn blended_base(
     mvcc: &mut Mvcc,
     seed: RecordId,

@@ -1,4 +1,4 @@
-//! Decides where another base is worth a [`Trial`].
+//! Decides where in key order a different base is worth trying ([`Trial`]).
 //!
 //! The pass adds up the memory that the changed values take, in key order. Whenever the sum reaches
 //! the size of a base, the value at hand is the *seed* of a trial. So the work follows the memory
@@ -23,13 +23,15 @@ use crate::patch::{Backoff, is_patchable};
 
 /// A seed looks for a better base among this many versions on each side.
 const CANDIDATES_PER_SIDE: usize = 16;
-/// Each trial in a row that fails delays the next by a value, up to this many times.
+/// Each failed trial in a row raises the sum that starts the next trial by the size of one value,
+/// up to this many times.
 const FAILURES_MAX: usize = 32;
 
 /// The progress of the stage.
 #[derive(Debug)]
 pub(super) struct Improve {
-    /// Besides these records, a key's newest one counts as changed if its base has.
+    /// The revisions whose records count as changed. A key's newest record also does if its base
+    /// has changed.
     changed: RangeInclusive<Revision>,
     seeds: Seeds,
     walk: Option<Walk>,
@@ -73,7 +75,8 @@ impl Improve {
         true
     }
 
-    /// The versions of the window that have a trial's whole reach after them.
+    /// The number of versions in the window that can be a seed, because the window has all the
+    /// versions after them that a trial may reach.
     fn ready_count(&self) -> usize {
         let reach = if self.walk.is_some() { REBASE_REACH_RECORDS } else { 0 };
         self.window.len().saturating_sub(reach)
@@ -144,7 +147,8 @@ impl Improve {
         }
     }
 
-    /// The base is the seed's value. If the seed and its neighbours have no good base, they vote.
+    /// The trial of a new base. It is the seed's value, or, if the seed and its neighbours have no
+    /// good base, a blend of their values.
     fn trial_of_new_base(&self, mvcc: &mut Mvcc, seed: RecordId, index: usize) -> Trial {
         let log = &mvcc.log;
         let is_costly = |record: &RecordId| {

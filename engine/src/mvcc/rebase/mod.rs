@@ -5,14 +5,16 @@
 //! begin ────────────────────────────────┴─► Improve ─► idle
 //! ```
 //!
-//! `Improve` finds bases that save memory (`improve.rs`). A defragmentation first replaces those
-//! that have outlived their own versions (`retire.rs`). Writes and removals go on between steps.
-//! So does a [`Relocation`], which frees the pages that removals and moves have left sparse.
+//! `Improve` finds bases that save memory (`improve.rs`). A defragmentation first replaces the
+//! bases that are no longer the value of any stored version (`retire.rs`). Writes and removals go
+//! on between steps. So does a [`Relocation`], which frees the pages that removals and moves have
+//! left sparse.
 //!
 //! A pass may end after any step. Invariants, tested in `mvcc/tests/rebasing.rs`:
 //! - VR1: no step changes a value, the logical size or a hash.
 //! - VR2: no step of `Improve` raises the stored size.
-//! - VR3: `Retire` goes in key order, so that only the few bases at its cursor exist twice.
+//! - VR3: `Retire` goes in key order, so that only the few bases near its cursor exist together
+//!   with their replacements.
 //! - VR4: nothing moves during an export of patches, which would hold the old and the new bases.
 
 mod blend;
@@ -41,14 +43,16 @@ pub(super) struct Rebase {
     stage: Option<Stage>,
     /// The last pass has seen the records below this revision.
     seen_below: Revision,
-    /// Each export of patches has a clone.
+    /// Each export of patches holds a clone, so the reference count tells whether one is running.
     pub(super) exports: Arc<()>,
-    /// What moves have saved of the sizes that `ObsoleteBytes` has counted.
+    /// The bytes by which passes have shrunk superseded versions after `ObsoleteBytes` counted
+    /// their size. A compaction frees that much less.
     pub(super) history_saved_bytes: u64,
     rewritten_bytes: u64,
     /// What removals and moves have freed since the last [`Relocation`] began.
     pub(super) freed_bytes: u64,
-    /// The stored size from which a replay must wait for a pass that is due.
+    /// The stored size from which memory is short, so that a replay of the log must stop to run a
+    /// pass that is due.
     urgent_from_bytes: Option<u64>,
 }
 
@@ -62,7 +66,8 @@ enum Stage {
 /// The versions around which a pass looks for better bases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seeds {
-    /// The newest of each key, which is about half the work. The others go with a compaction.
+    /// Only the newest version of each key, which is about half the work. A compaction will free
+    /// the others anyway.
     Current,
     /// The history too.
     All,
@@ -91,7 +96,7 @@ pub(crate) fn set_room(mvcc: &mut Mvcc, stored_bytes: Option<u64>) {
     mvcc.rebase.urgent_from_bytes = stored_bytes.map(|bytes| bytes / 2);
 }
 
-/// Whether a pass is due, and the store has taken half of its room.
+/// Whether a pass is due, and the store has taken half of the memory that [`set_room`] allows.
 pub(crate) fn is_urgent(mvcc: &Mvcc) -> bool {
     mvcc.rebase.urgent_from_bytes.is_some_and(|bytes| mvcc.stored_bytes() >= bytes) && is_due(mvcc)
 }
@@ -141,13 +146,14 @@ pub fn abandon(mvcc: &mut Mvcc) {
     mvcc.log.bases.end_retirement();
 }
 
-/// Whether a defragmentation has yet to remove deleted bytes.
+/// Whether a defragmentation is still replacing the bases that hold deleted bytes.
 #[must_use]
 pub fn is_retiring(mvcc: &Mvcc) -> bool {
     matches!(mvcc.rebase.stage, Some(Stage::Survey(_) | Stage::Retire(_)))
 }
 
-/// About what one step of a defragmentation can add to the stored size.
+/// The mean size of a base, which is about what one step of a defragmentation can add to the stored
+/// size.
 pub(crate) fn mean_base_bytes(mvcc: &Mvcc) -> u64 {
     let totals = mvcc.log.bases.totals();
     totals.base_bytes / totals.bases.max(1)
@@ -159,8 +165,9 @@ pub fn rewritten_bytes(mvcc: &Mvcc) -> u64 {
     mvcc.rebase.rewritten_bytes
 }
 
-/// Whether a new version of `key` may use the base of `record`. It may use a retired one if the
-/// pass has yet to reach the key.
+/// Whether a new version of `key` may use the base of `record`. It may not across a boundary
+/// between permissions. It may use a base that a defragmentation is replacing only if the pass has
+/// yet to reach the key.
 #[inline]
 pub(super) fn may_share(mvcc: &Mvcc, key: &[u8], record: RecordId) -> bool {
     if is_across(mvcc, key, record) {

@@ -1,8 +1,9 @@
 //! Copies keys, values, patches and bases to new allocations, so that sparse pages become empty.
 //!
-//! An allocator's page holds one size, and one survivor keeps it resident. Copies fill a few such
-//! pages and leave the others. They go in revision order, in which the pages were filled, so a page
-//! is soon free once its first value has left. Nothing but addresses changes.
+//! An allocator's page holds blocks of one size, and a single live block keeps the page resident.
+//! The copies fill a few pages densely, and the old pages become empty. Values are copied in
+//! revision order, in which the pages were filled, so a page is free soon after its first value has
+//! moved. Nothing but addresses changes.
 
 use std::sync::Arc;
 
@@ -75,8 +76,9 @@ fn relocate_value(stored: &mut Stored) -> usize {
     }
 }
 
-/// What a response or another version also holds stays, because it would then exist twice. An
-/// inline value does not tell whether it is unique.
+/// Copies `bytes` to a new allocation, and returns the size copied. Bytes that a response or
+/// another version also holds are left, because they would then exist twice. Small values are
+/// always copied, because an inline allocation cannot tell whether it is shared.
 fn relocate(bytes: &mut Bytes) -> usize {
     if bytes.len() > RELOCATED_BYTES_MAX || (bytes.len() > INLINE_BYTES_MAX && !bytes.is_unique()) {
         return 0;

@@ -5,7 +5,8 @@
 //! differs much, each other patch would grow by that difference. The successor is then blended from
 //! several of the values (`blend.rs`).
 //!
-//! A value that has its base from across a boundary is moved in the same way.
+//! A value whose base comes from across a boundary between permissions (`boundaries.rs`) is moved
+//! in the same way.
 
 use std::ops::ControlFlow;
 
@@ -22,7 +23,8 @@ use crate::mvcc::revision_log::RecordId;
 use crate::mvcc::{End, KeyRange, Mvcc};
 use crate::patch::worthwhile_bytes;
 
-/// Returns false at the end of the survey.
+/// Visits a few records, to find the heir of each base that must be replaced. Returns false at the
+/// end of the survey.
 pub(super) fn survey_step(mvcc: &mut Mvcc, walk: &mut Walk) -> bool {
     let mut found = Vec::new();
     let has_more = walk.step(mvcc, |record, version| {
@@ -39,7 +41,8 @@ pub(super) fn survey_step(mvcc: &mut Mvcc, walk: &mut Walk) -> bool {
     has_more
 }
 
-/// Moves the next value that has a retired base. Returns false once there is none.
+/// Moves the next value whose base is being replaced to that base's successor. Returns false once
+/// there is none.
 pub(super) fn retire_step(mvcc: &mut Mvcc, walk: &mut Walk) -> bool {
     let mut found = None;
     let has_more = walk.step(mvcc, |record, _| {
@@ -71,7 +74,8 @@ pub(super) fn retired_base(mvcc: &Mvcc, record: RecordId) -> Option<BaseId> {
         .filter(|base| mvcc.log.bases.is_retired(*base) || crosses(mvcc, record))
 }
 
-/// Two patches of one base can differ by the size of both, so this is more than usual.
+/// The largest patch that is accepted against a successor. It is more than usual, because two
+/// values with the same old base can differ by the size of both their patches.
 fn patch_bytes_max(value: &[u8]) -> usize {
     3 * worthwhile_bytes(value.len())
 }
@@ -86,8 +90,8 @@ fn against_successor(mvcc: &mut Mvcc, record: RecordId, retired: BaseId) -> Opti
     Some(Stored::Shared { base, patch })
 }
 
-/// A better successor than the value of `heir`, and the heir's patch against it. The voters are the
-/// values from `first` on that have the retired base.
+/// Blends a better successor than the value of `heir`, and returns it with the heir's patch against
+/// it. It is made from the values from `first` on that have the retired base.
 fn blended_successor(
     mvcc: &mut Mvcc,
     heir: RecordId,
@@ -95,7 +99,8 @@ fn blended_successor(
     retired: BaseId,
 ) -> Option<(Bytes, StoredPatch)> {
     let own_bytes = |record| mvcc.log.stored(record).own_bytes().len();
-    // Each patch would grow by about the heir's, and a quarter more is not worth a vote.
+    // With the heir's value as the base, each patch grows by about the size of the heir's patch. If
+    // that is less than a quarter, blending is not worth its cost.
     if own_bytes(heir) < own_bytes(first) / REBASE_GAIN_DIVISOR {
         return None;
     }

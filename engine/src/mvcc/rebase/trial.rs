@@ -25,7 +25,7 @@ pub(super) struct Trial {
     base: Bytes,
     /// The key from which `base` comes.
     origin: Bytes,
-    /// Keeps the index of `base`.
+    /// A matcher of its own, so that `base` is indexed only once.
     matcher: Matcher,
     /// The version that has `base` as its base or as its value.
     source: FullRevision,
@@ -44,7 +44,7 @@ struct Move {
     patch: StoredPatch,
 }
 
-/// The largest size that is worth a rewrite of `bytes`.
+/// The size to which `bytes` must at least shrink for a rewrite to be worthwhile.
 pub(super) fn improved_bytes(bytes: usize) -> usize {
     bytes - bytes.div_ceil(REBASE_GAIN_DIVISOR)
 }
@@ -117,7 +117,7 @@ impl Trial {
         for Move { record, patch, .. } in moves {
             move_value(mvcc, record, Stored::Shared { base, patch });
         }
-        // One improvement often allows another.
+        // One improvement often allows another, so the next pass looks at these values again.
         mvcc.log.bases.mark_changed(base, stored_bytes.saturating_sub(mvcc.stored_bytes()));
         true
     }
@@ -145,7 +145,8 @@ impl Trial {
     }
 }
 
-/// The moves that save memory, and the size of what they free. A patch may grow if its base goes.
+/// Selects the moves that save memory, and returns them with the size of what they free. A patch
+/// may grow if its old base is freed in return.
 fn select(log: &RevisionLog, patches: Vec<(Bookmark, StoredPatch)>) -> (Vec<Move>, usize) {
     let mut all = Vec::from_iter(patches.into_iter().filter_map(|(version, patch)| {
         let record = log.resolve(version)?;

@@ -16,7 +16,7 @@ pub(super) struct Walk {
 }
 
 impl Walk {
-    /// Whether the walk will visit a version that `key` gets now.
+    /// Whether the walk has not reached `key` yet, so that it will visit a version written now.
     pub(super) fn is_before(&self, key: &[u8]) -> bool {
         *self.key < *key
     }
@@ -33,14 +33,16 @@ impl Walk {
             let key = mvcc.keys.get(id);
             let mut record = key.head;
             if place == 0 && key.bytes == self.key {
-                // If that version has been removed, the older ones are compacted too.
+                // Resume after the last version visited. If that has been removed, the key's older
+                // versions are compacted too, and are skipped.
                 record = mvcc.log.find(self.last, id).map_or(NO_RECORD, |last| last.prev);
             }
             while record != NO_RECORD {
                 let version = mvcc.log.get(record);
                 left -= 1;
                 if visit(record, &version).is_break() || left == 0 {
-                    // A clone would leave a reference count with each key, see `owned.rs`.
+                    // Copy the key, because a clone would allocate a reference count that stays
+                    // with the stored key (see `owned.rs`).
                     self.key = Bytes::copy_from_slice(&key.bytes);
                     self.last = (version.main, version.sub);
                     return true;

@@ -177,8 +177,9 @@ fn a_compaction_costs_what_was_written_since_the_last() {
     assert!(large <= 2 * small && large < 25, "{small} and {large} steps");
 }
 
-/// Each compaction's hash equals that of a full walk just before it, while the survivors grow and
-/// thin out, after passes that were hurried at any point, and with a bump among the survivors.
+/// Each compaction's hash equals that of a full walk just before it. This holds while the kept puts
+/// grow and thin out, after passes that were hurried at any point, and with the record of etcdutl's
+/// `--bump-revision` among them.
 #[test]
 fn combined_hashes_equal_full_walks() {
     for seed in 1..7 {

@@ -1,4 +1,5 @@
-//! Tests that the stored size follows the data and not its history, and the invariants VR1 to VR4.
+//! Tests that the stored size depends on the data and not on how it was written, and the invariants
+//! VR1 to VR4.
 
 use super::super::samples::noise;
 use super::sharing::{compact, export, import};
@@ -38,12 +39,13 @@ fn histories() -> [Mvcc; 3] {
     })
 }
 
-/// A quarter more than with one base for each group.
+/// The expected limit on the stored size: a quarter more than with one base for each group.
 fn stored_bytes_max() -> u64 {
     (GROUPS * SIZE as u64 + KEYS * (320 + 170)) * 5 / 4
 }
 
-/// VR1 and VR2. The passes end by themselves.
+/// However the pods were written, the passes end by themselves at a small size. No step changes a
+/// value (VR1) or raises the stored size (VR2).
 #[test]
 fn every_history_settles_at_the_same_size() {
     for mut mvcc in histories() {
@@ -61,7 +63,8 @@ fn every_history_settles_at_the_same_size() {
     }
 }
 
-/// The groups resemble each other, and each gets a boundary at another step of the passes.
+/// The groups resemble each other, and each gets a boundary at a different step of the pass. No
+/// step may add a patch across a boundary, and a defragmentation removes the existing ones.
 #[test]
 fn no_step_moves_a_value_across_a_boundary() {
     let crossing = |mvcc: &Mvcc| {
@@ -87,7 +90,8 @@ fn no_step_moves_a_value_across_a_boundary() {
     assert!(mvcc.stored_bytes() < mvcc.size_bytes() / 4);
 }
 
-/// VR3: every base has lost its own version, and the groups alternate in the revision log.
+/// VR3: every base must be replaced, because its own version is compacted, and the groups alternate
+/// in the revision log. The store must never grow by more than about two bases.
 #[test]
 fn a_defragmentation_can_end_after_any_step() {
     let mut mvcc = Mvcc::new();
@@ -122,7 +126,8 @@ fn a_defragmentation_can_end_after_any_step() {
     assert_eq!(rebase::rewritten_bytes(&mvcc), rewritten, "nothing is left to gain");
 }
 
-/// VR4. An export of whole values, as for a snapshot file, need not wait or be waited for.
+/// VR4: a pass waits for every export of patches. An export of whole values, as for a snapshot
+/// file, does not block it.
 #[test]
 fn an_export_of_patches_blocks_the_pass() {
     let mut mvcc = Mvcc::new();
@@ -137,7 +142,8 @@ fn an_export_of_patches_blocks_the_pass() {
     assert_eq!(rebase::step(&mut mvcc), RebaseStatus::More);
 }
 
-/// As a restore, a conversion and an import from kine do it.
+/// A store that a `Builder` fills, as in a restore, a conversion or an import from kine, is small
+/// at every point and not only at the end.
 #[test]
 fn a_store_that_is_built_stays_small_throughout() {
     let mut builder = Builder::new(Revision(1000), Revision::NEVER).expect("valid");
@@ -166,7 +172,9 @@ fn settings(tenant: Option<u64>) -> Vec<u8> {
     fields.flatten().collect()
 }
 
-/// A patch against another tenant's settings is twice as large as one against the defaults.
+/// A patch against another tenant's settings is twice as large as one against the defaults. When
+/// the defaults are deleted, a defragmentation must remove their secret, yet keep the patches
+/// small.
 #[test]
 fn values_stay_small_when_their_original_is_gone() {
     let mut mvcc = Mvcc::new();
@@ -215,7 +223,8 @@ fn no_pass_is_due_for_values_that_share_nothing_or_may_not() {
     }
 }
 
-/// The key before has a base that fits, and the second one after has a better one.
+/// The key before the new one has a base that fits, and the second key after it has a better one.
+/// The put must choose the better base.
 #[test]
 fn a_put_takes_the_best_base_nearby() {
     let mut mvcc = Mvcc::new();
@@ -229,7 +238,8 @@ fn a_put_takes_the_best_base_nearby() {
     assert!(mvcc.stored_bytes() - before < 400);
 }
 
-/// Without any pass, as in a burst of writes.
+/// In a burst of writes, without any rebase, keys that repeat the same large patch get a base of
+/// their own.
 #[test]
 fn keys_that_repeat_a_large_patch_get_a_base() {
     let mut mvcc = Mvcc::new();
@@ -240,7 +250,8 @@ fn keys_that_repeat_a_large_patch_get_a_base() {
     assert!(mvcc.stored_bytes() < mvcc.size_bytes() / 8);
 }
 
-/// A value that two versions hold stays, or puts with `ignore_value` would each get a copy.
+/// A relocation moves everything and changes no content. A value that two versions hold stays in
+/// place, or puts with `ignore_value` would each get a copy.
 #[test]
 fn a_relocation_changes_only_addresses() {
     let mut mvcc = Mvcc::new();

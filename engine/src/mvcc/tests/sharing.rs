@@ -41,7 +41,7 @@ fn pods(mvcc: &mut Mvcc) {
     }
 }
 
-/// The logical size and the hashes are those of a store without sharing. The base goes with its
+/// The logical size and the hashes are those of a store without sharing. The base is freed with its
 /// last patch.
 #[test]
 fn versions_and_neighbours_share_a_base() {
@@ -66,7 +66,8 @@ fn versions_and_neighbours_share_a_base() {
     assert_eq!((shared.bases_count(), shared.stored_bytes()), (0, shared.size_bytes()));
 }
 
-/// Neither small values that share nothing, nor large ones that share too little.
+/// Failed searches for other values below the same prefix must not stop the search for a pod's
+/// patch: neither small values that share nothing, nor large ones that share too little.
 #[test]
 fn other_values_below_the_prefix_do_not_stop_the_search() {
     let others: [fn(u64) -> Vec<u8>; 2] = [
@@ -85,7 +86,8 @@ fn other_values_below_the_prefix_do_not_stop_the_search() {
     }
 }
 
-/// A key differs from its neighbour in a fifth of its bytes: always in the same way, or anew.
+/// A key differs from its neighbour in a fifth of its bytes. If that fifth stays the same over many
+/// puts, the key gets its own base. If it changes each time, the key does not.
 #[test]
 fn a_key_that_stays_far_from_its_base_gets_its_own() {
     let stored = |seed_of: fn(u64) -> u64| {
@@ -118,7 +120,8 @@ fn a_value_that_shares_too_little_is_whole_and_may_become_a_base() {
     assert_eq!(mvcc.bases_count(), 1);
 }
 
-/// Also for a put that keeps its value, or could use the old base, while the pass runs.
+/// A defragmentation removes a deleted value that lives on as a base. That also holds if, while the
+/// pass runs, a put keeps its value or could use the old base.
 #[test]
 fn a_rebase_removes_the_bytes_of_a_deleted_value() {
     const SECRET: &[u8] = b"the password that only the first value had";
@@ -178,7 +181,8 @@ fn an_export_holds_each_base_once_and_loads_in_every_way() {
     }
 }
 
-/// The rebase would free a base that the stream has brought, and give its id to another one.
+/// A defragmentation in the middle of an export must not corrupt it. If it ran, it would free a
+/// base that the stream already contains, and give its id to another base.
 #[test]
 fn an_export_survives_a_rebase() {
     let mut mvcc = Mvcc::new();

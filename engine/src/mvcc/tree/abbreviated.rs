@@ -129,7 +129,8 @@ fn abbreviate(key: &[u8], skip: usize) -> u64 {
     if let Some(bytes) = tail.first_chunk::<8>() {
         return u64::from_be_bytes(*bytes);
     }
-    // A copy of variable size would be a call, and the load after it would stall.
+    // Build the word byte by byte. A copy of variable size would call `memcpy`, and the load after
+    // it would stall.
     tail.iter().enumerate().fold(0, |word, (at, byte)| word | u64::from(*byte) << (56 - 8 * at))
 }
 

@@ -95,7 +95,7 @@ impl Tree {
         position.found.ok().map(|index| self.leaves.get(position.leaf).id(index))
     }
 
-    /// Up to `count` keys on each side of the position in its leaf, each after its distance.
+    /// Up to `count` keys on each side of the position within its leaf, as (distance, key).
     pub(super) fn around(
         &self,
         position: &Position,
@@ -327,7 +327,7 @@ impl Tree {
         if level == 0 { self.leaves.get(node).len() } else { self.inners.get(node).len() }
     }
 
-    /// See [`super::Discarded`].
+    /// Frees about `count` nodes of a [`super::Discarded`] store. Returns false if none was left.
     pub(super) fn drop_some(&mut self, count: usize) -> bool {
         self.leaves.drop_last(count) || self.inners.drop_last(count.div_ceil(CHILDREN_MAX))
     }
