@@ -17,10 +17,11 @@ use crate::auth::Principal;
 use crate::error::Reason;
 use crate::types::{LeaseId, RaftIndex, Revision, Term};
 
-/// Unit tests cut every entry wherever it can be cut.
+/// The budget of each slice when an entry is applied in one call. Unit tests use the smallest, so
+/// that every entry is split wherever it can be.
 const WHOLE: Budget = if cfg!(test) { Budget::LEAST } else { Budget::UNLIMITED };
 
-/// A resolved entry at its place in the log.
+/// An entry that is ready to be applied: its command, with its index and term.
 #[derive(Clone, Copy)]
 pub(crate) struct Applying<'a> {
     pub(crate) index: RaftIndex,
@@ -120,7 +121,7 @@ impl State {
         self.open_write.is_some()
     }
 
-    /// The puts and deletes of that entry so far.
+    /// The number of puts and deletes that the partly applied entry has made so far.
     #[must_use]
     pub fn open_changes(&self) -> u32 {
         self.mvcc.open_changes
@@ -153,7 +154,8 @@ impl State {
             }
             Command::Membership(members) => {
                 self.members = members.clone();
-                // Each founder writes this entry itself, and their flags may differ in the names.
+                // With several members, this stays out of the rolling hash: each founding member
+                // writes the entry itself, and their flags may differ in the names.
                 Ok(if members.len() > 1 { Reply::Done } else { self.recorded(command) })
             }
             Command::MemberList(members) => {
@@ -177,7 +179,8 @@ impl State {
                 self.auth.apply(change)?;
                 self.auth.update_boundaries(change, &mut self.mvcc.boundaries.0);
                 self.recorded(command);
-                // etcd numbers a token by the entry before its own.
+                // etcd puts the index of the entry before the login into a token, so a mixed
+                // cluster must too.
                 Ok(Reply::Auth(RaftIndex(self.applied.0 - u64::from(rules != Rules::Native))))
             }
             Command::History { history, fenced } => {
@@ -185,7 +188,8 @@ impl State {
                 Ok(self.recorded(command))
             }
             Command::Keyspace(change) => {
-                // A checkpoint holds the table only beside a history id.
+                // Refuse this without a history id, because a checkpoint can hold the table of
+                // keyspaces only together with one.
                 self.history.ok_or(Reason::NotCapable)?;
                 self.keyspaces.apply(change, &self.members);
                 Ok(self.recorded(command))
@@ -247,8 +251,9 @@ impl State {
     }
 
     fn fence(&mut self, revision: Revision, compacted: Revision) -> Reply {
-        // A fence is chosen before its proposer has applied the log, so it can be too low. It must
-        // still reach every watcher, including one that resumes at the next revision.
+        // A fence's revision is chosen before its proposer has applied the log, so it can be too
+        // low. The fence must still cancel every watcher, including one that resumes at the next
+        // revision.
         let lowest = self.mvcc.revision().next().next();
         let is_low = revision < self.mvcc.revision();
         let (revision, compacted) = if is_low { (lowest, lowest) } else { (revision, compacted) };

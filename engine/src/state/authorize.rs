@@ -94,7 +94,8 @@ impl State {
         }
     }
 
-    /// A key on a lease decides who may revoke that lease, so its writer needs all the other keys.
+    /// Checks that the caller may write every key that is already attached to `leases`. Attaching a
+    /// key needs that, because it changes who may revoke the lease.
     fn authorize_attaching(
         &self,
         rights: Rights<'_>,
@@ -170,7 +171,8 @@ mod tests {
     use crate::auth::ROOT;
     use crate::state::StateConfig;
 
-    /// Looking at each key of the lease for each put would take 2.5 billion steps here.
+    /// A transaction with many puts on one large lease is authorized quickly. Looking at each key
+    /// of the lease for each put would take 2.5 billion steps here.
     #[test]
     fn many_puts_on_a_large_lease() {
         const COUNT: usize = 50_000;
@@ -196,7 +198,7 @@ mod tests {
         assert_eq!(state.authorize_txn(&ada, &txn), Ok(()));
         state.leases.attach(LeaseId(1), b"b");
         assert_eq!(state.authorize_txn(&ada, &txn), Err(Reason::PermissionDenied));
-        // An unloaded lease must not pass as one without keys.
+        // When the keys are unloaded, the lease must not pass the check as if it had none.
         state.unload();
         assert_eq!(state.authorize_leases(&ada, Write, [LeaseId(1)]), Err(Reason::Timeout));
     }

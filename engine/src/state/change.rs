@@ -31,16 +31,17 @@ pub(crate) enum ReplyUse {
 /// What a write transaction keeps between its slices.
 #[derive(Debug)]
 pub(super) struct Progress {
-    /// The state gets it when the transaction ends.
+    /// The rolling hash with the changes so far. The state gets it when the transaction ends.
     pub(super) rolling_hash: RollingHash,
-    /// The values that the responses of the operations lack.
+    /// The values that are left out of the operations' responses until those are sent.
     pub(super) deferred: Deferred,
     is_sent: bool,
     /// The `prev_kvs` that deletes of ranges may still put into the reply.
     kvs_left: usize,
     /// The key-values that the current operation has returned so far.
     kvs: Vec<KeyValue>,
-    /// The keys that it has deleted, and the size of those `prev_kvs` that are not in `kvs`.
+    /// The number of keys that the current operation has deleted. `field_bytes` is the size of its
+    /// `prev_kvs` that are not in `kvs`.
     deleted: u32,
     field_bytes: usize,
     range: Option<Box<RangeCursor>>,

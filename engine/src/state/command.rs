@@ -29,7 +29,7 @@ pub struct Envelope {
     pub origin: MemberId,
     /// A random number that identifies that member's process.
     pub run: u64,
-    /// Unique within the run. The origin finds its waiting caller by it.
+    /// Unique within that process, which finds the waiting caller by it when it applies the entry.
     pub request: u64,
     /// The origin's wall time. Unit: nanoseconds since the Unix epoch.
     pub time_ns: u64,
@@ -91,23 +91,27 @@ pub enum Command {
     Downgrade(Option<String>),
     /// Changes users or roles, or issues a token. The proposer has hashed the password.
     Auth(AuthChange),
-    /// Gives the history its id.
+    /// Gives the cluster's history a random id, which tells it from another cluster with the same
+    /// cluster id.
     History {
         /// The id and the origin.
         history: History,
-        /// The leader's [`State::fenced`](super::State::fenced), which a checkpoint without an id
-        /// does not hold.
+        /// The leader's [`State::fenced`](super::State::fenced). Other members may not know it,
+        /// because a checkpoint holds it only once the history has an id.
         fenced: Revision,
     },
-    /// The first entry of a leader in a history that has an id, with a random stamp.
+    /// A new leader's first entry, once the history has an id. Its random number, the *stamp*,
+    /// tells this leader from one that a copy of the cluster elects in the same term.
     Leader(u64),
     /// Changes the record of another keyspace.
     Keyspace(KeyspaceChange),
     /// What an entry of etcd's log resolves to if etcd refuses it by a flag. It is never logged.
     Refused(Reason),
-    /// Makes etcd's members forget the remaining time that they have stored for a lease.
+    /// Tells etcd's members that a lease was renewed, so that they forget the remaining time that
+    /// they have stored for it.
     LeaseRenewed(LeaseId),
-    /// Ends the mixed mode: from here on the log is native, and etcd cannot return.
+    /// Ends the move from etcd: from here on the log has Ringbolt's own format, and no member can
+    /// run etcd again.
     Finish,
 }
 
@@ -135,7 +139,8 @@ pub enum Reply {
     Auth(RaftIndex),
     /// The result of an internal command, which has no client to respond to.
     Done,
-    /// A large result of a put, a delete or a transaction, and the values that it lacks.
+    /// A large result of a put, a delete or a transaction, and the values that are left out of it
+    /// until it is sent.
     Lacking(Box<(Reply, Deferred)>),
 }
 

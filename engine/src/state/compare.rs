@@ -17,7 +17,8 @@ use crate::types::Revision;
 pub(super) struct CompareCursor {
     /// The number of compares that hold so far.
     held: usize,
-    /// The rest of the next one's range if its scan has begun, and whether that has found a key.
+    /// If the scan of the next compare's range has begun: the rest of that range, and whether a key
+    /// was found so far.
     scan: Option<Box<(ScanCursor, bool)>>,
 }
 

@@ -1,9 +1,10 @@
 //! States that do not come from a member's own log: imports, conversions and restored backups.
 //!
 //! The members of an etcd cluster convert their directories alone, each at its own index, so no
-//! digest of their past can agree. The rolling hash therefore stays *unseeded* through etcd's
-//! remaining entries. The empty entry of the first new leader seeds it, at one index everywhere.
-//! In a mixed cluster (`etcd/`) the entry that finishes it does.
+//! digest of their past can agree. The rolling hash therefore stays *unseeded*, which means
+//! switched off, through etcd's remaining entries. The empty entry of the first new leader seeds
+//! it, at the same index on every member. In a mixed cluster (`etcd/`), the entry that ends the
+//! mixed mode does.
 
 use std::collections::BTreeSet;
 use std::ops::ControlFlow;
@@ -94,7 +95,8 @@ impl ForeignState {
         Ok((leases, warning))
     }
 
-    /// etcd keeps a key whose lease is missing for good. A lease that never expires does the same.
+    /// Creates the leases that keys name but that do not exist, and returns a warning if there are
+    /// any. etcd keeps such a key for good, and a lease that never expires has the same effect.
     fn grant_missing_leases(&self, leases: &mut LeaseTable) -> Option<String> {
         let mut missing = BTreeSet::new();
         self.mvcc.visit(&KeyRange::everything(), self.mvcc.revision(), &mut |version| {
@@ -127,8 +129,9 @@ impl Command {
 }
 
 impl State {
-    /// Follows the application of `command` to a state whose rolling hash is unseeded. Until then
-    /// the version of the member list is derived in a way that all members agree on.
+    /// Called after `command` was applied to a state whose rolling hash is unseeded. Seeds the hash
+    /// if this is the entry for that. Until then, the version of the member list is derived in a
+    /// way that all members agree on.
     #[cold]
     pub(super) fn after_unseeded_apply(&mut self, command: &Command) {
         let seeds = matches!(command, Command::Nothing | Command::Finish);
@@ -142,7 +145,8 @@ impl State {
         }
     }
 
-    /// Seeds the hash from figures that take no scan, and from `contents`.
+    /// Starts the rolling hash from figures that need no scan, and from `contents`, a hash of the
+    /// keys or 0.
     fn seed_rolling_hash(&mut self, contents: u32) {
         self.rolling_hash = RollingHash::seeded(&[
             self.applied.0,
@@ -156,14 +160,16 @@ impl State {
     }
 
     /// Makes this the first state of a new cluster of `members`. Members that restore different
-    /// data get different rolling hashes, and so different origins. O(size).
+    /// data get different rolling hashes, and so can tell that they did not begin from the same
+    /// state. O(size).
     pub fn restart_with(&mut self, members: Members) {
         (self.applied, self.applied_term) = (RESTORED_INDEX, Term(1));
         (self.members, self.format_level) = (members, IMPORTED_FORMAT_LEVEL);
         (self.is_mixed, self.mvcc.keeps_bump) = (false, false);
         (self.cluster_version, self.downgrade_target) = (String::new(), None);
         (self.history, self.fenced, self.stamps) = (None, Revision(0), Stamps::default());
-        // A backup of `default` holds no other keyspace. Those with files record themselves.
+        // A backup of `default` holds no other keyspace, so clear their table. A keyspace that
+        // still has its files adds itself again.
         self.keyspaces = Keyspaces::default();
         self.seed_rolling_hash(self.mvcc.hash_now().hash);
     }
@@ -207,7 +213,8 @@ mod tests {
         builder.finish()
     }
 
-    /// One member converts before etcd's last entries and one after them. A third has other data.
+    /// One member converts before etcd's last entries and one after them. Once the hash is seeded,
+    /// their states must be equal. A third has other data, and must get another hash.
     #[test]
     fn members_that_convert_at_different_indexes_agree() {
         let put = Command::Put(PutRequest { key: "k".into(), ..PutRequest::default() });

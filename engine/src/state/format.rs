@@ -193,8 +193,8 @@ impl Command {
     }
 }
 
-/// A command that is encoded except for its envelope. Any thread can make one, and so spare the
-/// replica's thread the allocation and the copy.
+/// A command that is encoded except for its envelope, the header that names its proposer. Any
+/// thread can make one, and so spare the replica's thread the allocation and the copy.
 #[derive(Debug)]
 pub struct Draft(BytesMut);
 
@@ -212,7 +212,8 @@ impl Draft {
         self.0.len()
     }
 
-    /// Returns what [`Command::encode_with`] would, or `None` if `envelope` has a user.
+    /// Fills in the envelope. Returns what [`Command::encode_with`] would, or `None` if `envelope`
+    /// has a user, for which a draft has no room.
     pub(crate) fn seal(mut self, envelope: &Envelope) -> Option<Bytes> {
         if stored_user(&envelope.principal).is_some() {
             return None;

@@ -1,8 +1,9 @@
 //! What tells one history of a cluster from another with the same cluster id.
 //!
 //! The cluster id follows from the flags, so a cluster that is founded or restored again has the
-//! same one. Its [`History`] differs. Members that are started from old copies keep even that, but
-//! their next leader leaves another stamp in [`Stamps`]. See `docs/decisions/histories.md`.
+//! same one. Its [`History`], which has a random id, differs. Members that are started from old
+//! copies keep even that. But each leader puts a random number, its *stamp*, into its first entry,
+//! so their next leader leaves a different one in [`Stamps`]. See `docs/decisions/histories.md`.
 //!
 //! ```text
 //! origin   u8 kind, u64 value
@@ -33,7 +34,7 @@ pub enum Origin {
     Restore(u64),
     /// Its members were converted from etcd. This member's last entry of etcd had this term.
     Conversion(Term),
-    /// `--force-new-cluster` split it off this history, whose id is 0 if it had none.
+    /// `--force-new-cluster` split it off the history with this id, which is 0 if that had none.
     Force(HistoryId),
 }
 
@@ -48,8 +49,8 @@ pub struct History {
     pub term: Term,
 }
 
-/// An applied entry, with the stamp of the leader that appended it. Two members with the same mark
-/// have the same entries up to it.
+/// The index and term of an applied entry, with the random stamp of the leader that appended it.
+/// Two members with the same mark have the same entries up to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) index: RaftIndex,
@@ -76,8 +77,8 @@ impl State {
         Mark { index: self.applied, term: self.applied_term, stamp }
     }
 
-    /// Whether this state is known to have another entry at the index of `mark`. That cannot be
-    /// told of an index that is not applied yet, or that precedes the stamps.
+    /// Whether this state is known to have a different entry at the index of `mark`. That cannot be
+    /// told for an index that is not applied yet, or that precedes the oldest stamp kept.
     pub(crate) fn contradicts(&self, mark: Mark) -> bool {
         let covering = self.stamps.0.iter().rev().find(|first| first.index <= mark.index);
         let differs = |first: &Mark| (first.term, first.stamp) != (mark.term, mark.stamp);
@@ -96,7 +97,8 @@ impl State {
         }
     }
 
-    /// Only a forced history replaces another. Any other second id was proposed after a timeout.
+    /// Sets the history's id, unless it has one. Only `--force-new-cluster` replaces an id. Any
+    /// other second id comes from a proposal that was repeated after a timeout, and is ignored.
     pub(super) fn set_history(&mut self, history: History, fenced: Revision) {
         if self.history.is_none() || matches!(history.origin, Origin::Force(_)) {
             (self.history, self.fenced) = (Some(history), fenced);
@@ -225,7 +227,9 @@ mod tests {
         state
     }
 
-    /// Old copies elect a leader in a term that the original has used too, at the same index.
+    /// Old copies of the members elect a leader in a term that the original cluster has used too,
+    /// at the same index. Their entries must count as a contradiction, but those of a member that
+    /// is merely behind must not.
     #[test]
     fn a_fork_is_told_from_a_member_that_is_behind() {
         let start = [(2, Command::Nothing), (2, named(7, Origin::Founding))];
@@ -248,7 +252,8 @@ mod tests {
         assert_eq!(state_of(&entries).history.map(|it| it.id), Some(HistoryId(9)));
     }
 
-    /// More terms than are kept, so the checkpoint has the bounded table.
+    /// The history and the stamps survive a checkpoint. There are more terms than `STAMPS_KEPT`, so
+    /// only the newest stamps are kept.
     #[test]
     fn a_checkpoint_keeps_the_history_and_its_stamps() {
         let terms = (3..400).map(|term| (term, Command::Leader(term * 31)));

@@ -37,11 +37,12 @@ pub struct Keyspaces(BTreeMap<String, KeyspaceRecord>);
 /// What `default` knows about another keyspace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyspaceRecord {
-    /// How often it has been founded.
+    /// How often the keyspace has been founded. It is founded again if every copy of it is lost.
     pub generation: u64,
     /// Its first member list, until it is served.
     pub founders: Option<Members>,
-    /// A revision that it has reached. While it is founded again, the revision of its fence.
+    /// A revision that it has reached. While it is founded again after a loss, the revision to
+    /// which it must jump before it serves.
     pub revision: Revision,
     /// The members that had it in their settings at their last start. Some may have been removed.
     runners: BTreeSet<MemberId>,
@@ -58,7 +59,8 @@ pub struct KeyspaceChange {
     pub step: KeyspaceStep,
 }
 
-/// A step with a `generation` has no effect on a record of another one.
+/// An event in the life of a keyspace. A step with a `generation` has no effect if the record has a
+/// different generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "each step describes its fields")]
 pub enum KeyspaceStep {
@@ -104,7 +106,8 @@ impl KeyspaceRecord {
             }
             KeyspaceStep::Leave(member) => {
                 self.runners.retain(|id| *id != member && members.get(*id).is_some());
-                // A later founding takes the members of its own time.
+                // If no member is left to run a keyspace that is still being founded, cancel the
+                // founding. A later one uses the members of its own time.
                 if self.runners.is_empty() && self.founders.take().is_some() {
                     self.generation *= u64::from(self.revision.0 > 0);
                 }
@@ -155,7 +158,8 @@ impl Keyspaces {
         changed != *self
     }
 
-    /// A full table forgets a keyspace that no member runs, or else takes no new one.
+    /// Applies a change. If the table is full, it forgets a keyspace that no member runs, or else
+    /// does not record the new one.
     pub(super) fn apply(&mut self, change: &KeyspaceChange, members: &Members) {
         let mut record = self.0.remove(&change.name).unwrap_or_default();
         record.step(change.step, members);
@@ -276,8 +280,8 @@ mod tests {
         KeyspaceStep::Serve { generation, revision: Revision(revision) }
     }
 
-    /// KT1. Two members that both find the keyspace absent found it once, and a late report from
-    /// the lost generation does not skip the fence.
+    /// KT1. If two members both find the keyspace absent, it is founded only once. A late report
+    /// from the lost generation does not cancel the jump of the revision.
     #[test]
     fn a_step_of_another_generation_has_no_effect() {
         let (mut table, found) =
@@ -290,7 +294,8 @@ mod tests {
         assert_eq!(table.0["e"].fence(), Revision(7 + KEYSPACE_FENCE_REVISIONS));
     }
 
-    /// KT2
+    /// KT2: when its last member leaves, the record of a keyspace stays only if the keyspace was
+    /// served, and only until the table is full.
     #[test]
     fn only_a_served_keyspace_outlives_its_members() {
         let (mut table, leave) = (Keyspaces::default(), KeyspaceStep::Leave(A));

@@ -12,7 +12,7 @@ use crate::auth::Principal;
 use crate::error::Reason;
 use crate::types::{RaftIndex, Term};
 
-/// A decoded entry. Its effect may depend on the state that it meets.
+/// A decoded entry. Its effect may depend on the state that it is applied to.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogEntry {
     /// On whose behalf it runs.
@@ -27,7 +27,7 @@ pub(crate) enum Form {
     Etcd(Box<EtcdEntry>),
 }
 
-/// What an entry does to one state.
+/// The command that an entry amounts to on one particular state.
 #[derive(Debug)]
 pub(crate) struct Resolved {
     pub(crate) command: Command,
@@ -46,7 +46,7 @@ impl Resolved {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rules {
     Native,
-    /// With the result of etcd's checks of the alarms and the permissions.
+    /// etcd's rules, with the result of its checks of the alarms and the permissions.
     Etcd(Result<(), Reason>),
 }
 
@@ -81,7 +81,8 @@ impl LogEntry {
         Ok(logged)
     }
 
-    /// What the entry asks for. It must not be applied: a patch stands in for its value.
+    /// The entry's command, for inspection only. It must not be applied, because a put may have a
+    /// patch in place of its value.
     #[must_use]
     pub fn into_outline(self) -> Command {
         match self.form {
@@ -93,10 +94,12 @@ impl LogEntry {
 }
 
 impl State {
-    /// The command to apply next in place of `logged`.
+    /// Turns `logged`, the next entry, into the command to apply: builds a patched value, or
+    /// translates an entry of etcd.
     ///
     /// # Errors
-    /// This state cannot hold its effect, or one of the two is damaged. The caller must stop.
+    /// This state cannot hold the entry's effect, or the state or the entry is damaged. The caller
+    /// must stop.
     pub(crate) fn resolve(&mut self, logged: LogEntry) -> Result<Resolved, String> {
         let LogEntry { principal, form } = logged;
         let (command, rules) = match form {
@@ -111,7 +114,8 @@ impl State {
     /// when it was first applied is refused again, and changes nothing.
     ///
     /// # Errors
-    /// This state cannot hold its effect, or one of the two is damaged. The caller must stop.
+    /// This state cannot hold the entry's effect, or the state or the entry is damaged. The caller
+    /// must stop.
     pub fn replay(
         &mut self,
         index: RaftIndex,

@@ -12,7 +12,7 @@ use crate::error::Reason;
 use crate::limits::{COUNTER_MAX, MEMBERS_MAX};
 use crate::types::{ClusterId, MemberId};
 
-/// The target of the `tracing` events that give the log a member's `id` and `name`.
+/// The target of the `tracing` events that tell the logger a member's `id` and `name`.
 pub const MEMBER_NAMES_TARGET: &str = "member-names";
 
 /// One member of the cluster, with the fields of etcd's `Member` and its Raft id.
@@ -85,7 +85,7 @@ pub struct ConfState {
 }
 
 impl Members {
-    /// Lets the log show the members' names where it has their ids.
+    /// Tells the logger the members' names, so that log lines can show them in place of ids.
     pub fn tell_log(&self) {
         for member in self.iter() {
             tracing::debug!(target: MEMBER_NAMES_TARGET, id = %member.id, name = member.label());

@@ -87,7 +87,8 @@ impl State {
         self.metadata().to_vec()
     }
 
-    /// The same, for a shard that serves requests.
+    /// Takes the current metadata without encoding the leases yet, so that a shard that serves
+    /// requests is not held up.
     #[must_use]
     pub fn metadata(&self) -> Metadata {
         let mut out = BytesMut::new();

@@ -128,15 +128,18 @@ pub struct State {
     pub format_level: u32,
     /// The version that the cluster is being downgraded to.
     pub downgrade_target: Option<String>,
-    /// The history that this state belongs to; `None` until a leader has committed its id.
+    /// The identity of this cluster's log, which tells it from another with the same cluster id;
+    /// `None` until a leader has committed it.
     pub history: Option<History>,
-    /// The revision of the newest fence; 0 for none. With `history` it changes at every loss.
+    /// The revision of the newest fence, the jump that follows a possible loss of writes; 0 for
+    /// none. This or `history` changes at every loss.
     pub fenced: Revision,
     /// In the keyspace `default`, the other keyspaces of the cluster. Empty without `history`.
     pub keyspaces: Keyspaces,
     /// The local configuration, which is not replicated.
     pub config: StateConfig,
-    /// The largest stored size since the newest checkpoint began, which a restart reaches again.
+    /// The largest stored size since the newest checkpoint began. A restart reaches it again when
+    /// it replays the WAL.
     pub(crate) peak_bytes: u64,
     is_mixed: bool,
     applied: RaftIndex,
@@ -255,7 +258,7 @@ impl State {
         STATE_BYTES + self.mvcc.size_bytes() + leases + self.auth.size_bytes() as u64
     }
 
-    /// What those take in memory.
+    /// Like `size_bytes`, but with shared values as they are stored: the memory really taken.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         self.size_bytes() - self.mvcc.size_bytes() + self.mvcc.stored_bytes()
@@ -268,7 +271,7 @@ impl State {
         self.export_bytes(ExportForm::Patched)
     }
 
-    /// The same for an export in any form.
+    /// An upper bound on the size of an export in `form` that starts now.
     #[inline]
     #[must_use]
     pub fn export_bytes(&self, form: ExportForm) -> u64 {
@@ -341,8 +344,8 @@ impl State {
         std::mem::replace(self, received).into()
     }
 
-    /// Gives up the keys, to make room for the state that replaces this one. Until then, reads of
-    /// keys fail, and nothing may be applied or exported. All else stays readable.
+    /// Frees the keys, to make room for the snapshot that replaces this state. Until that arrives,
+    /// reads of keys fail, and nothing may be applied or exported. All else stays readable.
     pub(crate) fn unload(&mut self) -> Remains {
         let (revision, compacted) = (self.mvcc.revision(), self.mvcc.compacted());
         self.pins.clear();
@@ -356,7 +359,8 @@ impl State {
         remains
     }
 
-    /// Called when a checkpoint begins.
+    /// Resets `peak_bytes` to the size that loading a checkpoint of this state would reach. Called
+    /// when a checkpoint begins.
     pub(crate) fn restart_peak(&mut self) {
         self.peak_bytes = self.stored_bytes().saturating_sub(self.mvcc.removable_bytes());
     }

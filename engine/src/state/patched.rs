@@ -29,7 +29,7 @@ pub struct PatchedTxn {
 pub(crate) struct Patcher {
     matcher: Matcher,
     backoff: Backoff,
-    /// The version that a patch is made against, if the store has that as a patch too.
+    /// A buffer in which the previous version is built, if the store has that as a patch too.
     base: Vec<u8>,
 }
 
@@ -48,8 +48,9 @@ impl PatchedTxn {
 }
 
 impl Patcher {
-    /// The form of `txn` to log instead, if the cluster can apply one and it is much smaller. With
-    /// it may come the patch to store.
+    /// The form of `txn` with a patch, to log in its place, if the cluster can apply patches and it
+    /// is much smaller. May also return the patch to store in memory, which spares the put a second
+    /// search.
     pub(crate) fn patch(
         &mut self,
         state: &State,
@@ -76,7 +77,8 @@ impl Patcher {
             }
         };
         let patch = self.matcher.diff(base, &put.value, worthwhile_bytes(put.value.len()));
-        // This member applies the whole command, so only here can it notice a wrong patch.
+        // Verify the patch now. This member applies the original command, not the patch, so it
+        // would not notice a wrong one later.
         let is_right = |patch: &&[u8]| {
             Patch::parse(patch, base.len()).is_ok_and(|patch| patch.makes(base, &put.value))
         };
@@ -124,7 +126,8 @@ fn build(previous: ValueRef<'_>, patch: &[u8]) -> Result<(Bytes, Option<Value>),
     }
 }
 
-/// The success operation `op` if it is a put, and the mod revision that its key must have for it.
+/// The success operation `op` if it is a put, and the mod revision that a compare of the
+/// transaction requires of its key.
 fn guarded_put(txn: &TxnRequest, op: usize) -> Option<(&PutRequest, Revision)> {
     let Some(Request::RequestPut(put)) = &txn.success.get(op)?.request else { return None };
     let required = |compare: &Compare| {

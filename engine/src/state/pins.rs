@@ -8,7 +8,8 @@
 //! cannot start below that revision, so removal waits only for the reads that were already running.
 //! A caller that pins an already compacted revision must release the pin at once.
 //!
-//! A pin expires at its time limit, or earlier if the compactor needs its room for the writers.
+//! A pin expires at its time limit, or earlier if writers need the memory or the quota that its
+//! versions take.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -40,7 +41,7 @@ struct Reader {
     client: Option<(String, MonoTime)>,
 }
 
-/// The order in which readers give way to writers.
+/// The order in which pins are expired when writers need their space, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
     /// Its client has taken nothing for `PIN_STALL_TIME`.
@@ -63,7 +64,8 @@ impl Pins {
         self.insert(at, Reader { until, ..Reader::default() })
     }
 
-    /// Keeps what an export of `mvcc` reads that begins now. It has no time limit at first.
+    /// Pins the versions that an export of `mvcc` needs if it begins now. The pin has no time limit
+    /// at first.
     pub(crate) fn pin_export(&self, mvcc: &Mvcc, client: &str, now: MonoTime) -> Pin {
         let (exported, client) = (Some(mvcc.revision()), Some((client.into(), now)));
         self.insert(mvcc.compacted(), Reader { until: MonoTime(u64::MAX), exported, client })
@@ -87,7 +89,8 @@ impl Pins {
     pub(super) fn pinned(&self, now: MonoTime) -> Pinned {
         let (live, mut pinned) = (&mut self.0.borrow_mut().live, Pinned::default());
         let mut expired = Vec::new();
-        // Removal stops at the lowest read. The pins above it need nothing that is older.
+        // Removal stops at the lowest pin of a read, so the loop can end there. The pins above it
+        // need nothing that is older.
         for (key, reader) in live.iter() {
             if reader.until <= now && (pinned.lowest.is_none() || reader.exported.is_none()) {
                 expired.push(*key);
@@ -106,8 +109,9 @@ impl Pins {
         pinned
     }
 
-    /// Of the pins below `compacted` with at most the priority `most`, expires the oldest of the
-    /// lowest priority. Returns their clients.
+    /// Expires the pins that should give way first: of those below `compacted` with a priority of
+    /// at most `most`, the ones with the lowest priority and, among these, the oldest revision.
+    /// Returns their clients.
     pub(crate) fn expire(&self, compacted: Revision, most: Priority, now: MonoTime) -> Vec<String> {
         let live = &mut self.0.borrow_mut().live;
         let ranks = live.range(..(compacted, 0)).map(|(key, it)| (it.priority(now), key.0));
@@ -136,7 +140,8 @@ impl Pin {
         self.key.0
     }
 
-    /// Notes that `client` takes data. The first name stays.
+    /// Records that `client` has just taken data, so that the pin does not count as stalled. The
+    /// client's name is set only by the first call.
     pub fn note_progress(&self, client: &str, now: MonoTime) {
         self.update(|it| it.client.get_or_insert_with(|| (client.into(), now)).1 = now);
     }

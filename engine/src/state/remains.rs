@@ -1,7 +1,7 @@
-//! What a state gives up for a snapshot, and how it is freed.
+//! The keys and leases that a state gives up when a snapshot replaces it, and how they are freed.
 //!
-//! The shard does that itself, in slices. The allocator returns memory that another thread has
-//! freed only once its owner looks for it, which is too late under a memory limit.
+//! The shard frees them itself, in slices. If another thread did, the allocator would return the
+//! memory only once the owning thread looks for it, which is too late under a memory limit.
 
 use ringbolt_io::Io;
 
@@ -29,7 +29,7 @@ impl From<Discarded> for Remains {
 }
 
 impl Remains {
-    /// Calls `after_slice` each time that it has freed some.
+    /// Frees everything in slices, and calls `after_slice` and yields after each.
     pub(crate) async fn free(self, io: &Io, after_slice: impl Fn()) {
         let (mut mvcc, mut leases) = (self.mvcc, self.leases.dismantle());
         while mvcc.drop_some(FREES_PER_SLICE) || leases.nth(FREES_PER_SLICE).is_some() {

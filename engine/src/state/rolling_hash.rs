@@ -27,7 +27,8 @@ enum Effect {
 }
 
 impl RollingHash {
-    /// The hash of an imported state, which no effect changes until it is seeded (`foreign.rs`).
+    /// The value of a hash that is switched off, as in an imported state. No effect changes it
+    /// until it is seeded (`foreign.rs`).
     pub const UNSEEDED: RollingHash = RollingHash(u64::MAX);
 
     /// A hash that starts from a summary of a state.

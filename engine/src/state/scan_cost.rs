@@ -109,7 +109,8 @@ impl Estimator<'_> {
         if range_end.is_empty() {
             return 1;
         }
-        // The transaction comes after the entry that is being applied.
+        // Count at the next revision, to include an entry that is partly applied. The transaction
+        // will run after it.
         self.mvcc.count(&KeyRange::from_wire(key, range_end), self.mvcc.revision().next())
     }
 }

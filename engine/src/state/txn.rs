@@ -34,7 +34,8 @@ const CHOSEN: &str = "each nested transaction has a branch";
 pub(super) struct Branch {
     compares: CompareCursor,
     succeeded: Option<bool>,
-    /// The branches of the nested transactions, until each has run, after their positions.
+    /// The branches of the nested transactions that have not run yet, each with its position among
+    /// the operations.
     nested: VecDeque<(usize, Branch)>,
     responses: Vec<ResponseOp>,
 }
@@ -165,7 +166,7 @@ pub(super) fn apply(
                 chosen.nested.pop_front();
                 Response::ResponseTxn(response)
             }
-            // Validation refuses it, so no client sees this.
+            // Validation refuses an operation without a request, so no client sees this.
             None => Response::ResponseTxn(TxnResponse::default()),
         };
         change.left.spend(1, 0);

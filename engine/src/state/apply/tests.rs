@@ -174,7 +174,8 @@ fn an_index_is_applied_once() {
     let _ = state.apply(RaftIndex(1), Term(1), &Command::Nothing);
 }
 
-/// A follower and a replay reach the proposer's state, without the memory for its response.
+/// A follower and a replay of the WAL reach the same state as the proposer, but build no key-values
+/// for a response that nobody reads.
 #[test]
 fn a_dropped_reply_has_no_key_values() {
     let txn = Command::Txn(script::txn("then put a 2 prev\nthen get k l\nthen del k l prev"));
@@ -207,7 +208,8 @@ fn visible(state: &State) -> impl PartialEq + std::fmt::Debug + use<> {
     (read, events, mvcc.hash_now(), chunks, state.export_metadata())
 }
 
-/// Each of these goes through at least 30 keys, and so takes at least five slices of six.
+/// Each of these writes goes through at least 30 keys, and so takes at least five slices of six
+/// keys. Readers must see nothing of it before the last slice.
 #[test]
 fn slices_are_bounded_and_show_nothing_until_the_last() {
     let (key, range_end) = ("k".into(), "l".into());

@@ -1,8 +1,9 @@
 //! How the releases of etcd 3.6 and 3.7 differ when they apply a transaction.
 //!
-//! etcd goes by its binary, which the log does not name. So an entry whose effect can differ is
-//! *marked* with the dialect of the etcd that it came from, before it is stored. Every replay and
-//! every backup then has the same result. Without a mark, the cluster version decides.
+//! How etcd applies an entry depends on its release, which the log does not name. So an entry whose
+//! effect can differ is *marked* with the *dialect* of the etcd that it came from, before it is
+//! stored. Every replay and every backup then has the same result. Without a mark, the cluster
+//! version decides.
 //!
 //! A mark is the field `ENVELOPE` as a number, ahead of etcd's bytes. Any reader can skip it.
 
@@ -17,13 +18,14 @@ use crate::state::{Command, Form, LogEntry, State};
 
 /// The protobuf key of a mark. One byte with these flags follows.
 const MARK_KEY: [u8; 2] = [0x80, 0x7d];
-/// Only the member that took a transaction runs its outermost ranges.
+/// Only the member that received a transaction from the client runs its outermost ranges. The
+/// others skip them, and so miss their errors.
 const SKIPS_RANGES: u8 = 1;
 /// A nested transaction needs no permission.
 const TRUSTS_NESTED: u8 = 2;
 /// A put needs no permission for its `lease` and `prev_kv`.
 const TRUSTS_PUT_OPTIONS: u8 = 4;
-/// A nested put passes the alarm NOSPACE.
+/// A nested put is applied despite the alarm NOSPACE.
 const NESTED_IS_FREE: u8 = 8;
 
 /// The checks that a release of etcd lacks. The default lacks none, as this engine does.
@@ -101,7 +103,7 @@ impl Dialect {
         }
     }
 
-    /// Removes what this dialect asks no permission for.
+    /// Removes from `txn` the parts for which this dialect checks no permission.
     fn keep_checked(self, txn: &mut TxnRequest) {
         for branch in [&mut txn.success, &mut txn.failure] {
             branch.retain(|op| !(self.has(TRUSTS_NESTED) && is_nested(op)));
@@ -125,7 +127,7 @@ pub(super) fn split_mark(body: &[u8]) -> (Option<Dialect>, &[u8]) {
     }
 }
 
-/// False for all that Kubernetes sends.
+/// Whether etcd's releases may apply `txn` differently. False for all that Kubernetes sends.
 fn can_differ(caller: &Principal, txn: &TxnRequest) -> bool {
     let is_user = matches!(caller, Principal::User { .. });
     txn.success.iter().chain(&txn.failure).flat_map(|op| &op.request).any(|it| match it {

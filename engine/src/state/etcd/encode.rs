@@ -36,7 +36,8 @@ pub(crate) fn encode(
     envelope: &Envelope,
     members: &Members,
 ) -> Result<Bytes, Reason> {
-    // etcd finds its waiting caller by this id alone, so it must be none of another member's.
+    // etcd finds its waiting caller by this id alone, so it must not collide with the ids of
+    // another member.
     let id = (envelope.origin.0 << REQUEST_BITS) | (envelope.request & ((1 << REQUEST_BITS) - 1));
     let entry = if let Command::MemberChange(change) = command {
         conf_change(Builder::after(header(EntryKind::Membership).into()), id, change, members)
@@ -66,7 +67,7 @@ fn request(command: &Command) -> Result<(u32, Vec<u8>), Reason> {
         Command::LeaseGrant(grant) => (8, grant.encode_to_vec()),
         Command::LeaseRevoke(revoke) => (9, revoke.encode_to_vec()),
         Command::Alarm(alarm) => (10, alarm.encode_to_vec()),
-        // A checkpoint without a remaining time.
+        // etcd's lease checkpoint, without a remaining time, which clears the stored one.
         Command::LeaseRenewed(id) => {
             let checkpoint = Builder::default().number(1, id.0.cast_unsigned());
             (11, Builder::default().message(1, checkpoint).finish())

@@ -12,13 +12,15 @@ use crate::limits::ETCD_NAME_BYTES_MAX;
 use crate::state::{Command, State};
 
 impl State {
-    /// A cluster has no version, or 3.0, until its leader has seen all members.
+    /// Whether a member may run an etcd older than 3.7. A cluster has no version, or 3.0, until its
+    /// leader has seen all members, so that counts as old too.
     fn may_be_before_etcd_3_7(&self) -> bool {
         !self.cluster_version.starts_with("3.7.")
     }
 
-    /// Like `check_as`, on an etcd member that has not taken the request. Removes the ranges that
-    /// it skips, where they could keep the writes from being applied.
+    /// Like `check_as`, but as on an etcd member that did not receive the request from the client.
+    /// Such a member may skip the transaction's ranges, so they are removed from `command` where
+    /// their errors could keep the writes from being applied.
     pub(super) fn check_as_bystander(
         &self,
         dialect: Dialect,
@@ -38,8 +40,9 @@ impl State {
         checked
     }
 
-    /// etcd replaces only the first permission of a key. Beside any other it adds the new one, so
-    /// that the role keeps the rights of both.
+    /// Gives `granted` the type that has the same effect as in etcd. etcd replaces only the first
+    /// permission with a given key. If a later one has the same range, it adds the new one beside
+    /// it, so that the role keeps the rights of both.
     pub(super) fn widen_grant(&self, role: &str, granted: &mut Permission) {
         let of_key = self.auth.role(role).into_iter().flatten().filter(|it| it.key == granted.key);
         if let Some(kept) = of_key.skip(1).find(|it| it.range_end == granted.range_end) {
@@ -76,7 +79,8 @@ impl State {
                 if self.may_be_before_etcd_3_7() && has_outer_range(txn) =>
             {
                 self.authorize(&caller, command)?;
-                // Any later change of permissions then fails the transaction on every member.
+                // Log at most the current auth revision. Any later change of permissions then fails
+                // the transaction on every member, not only on those that check its ranges.
                 Ok(match caller {
                     Principal::User { name, revision } => {
                         Principal::User { name, revision: revision.min(self.auth.revision()) }
@@ -93,7 +97,8 @@ impl State {
     }
 }
 
-/// Whether etcd permits a range that ends before it begins depends on the shape of a tree there.
+/// Whether the command has a range that ends before it begins. Whether etcd permits one depends on
+/// the shape of its tree of permissions, so members could disagree.
 fn has_inverted_range(command: &Command) -> bool {
     let is_inverted = |key: &[u8], end: &[u8]| !end.is_empty() && end != [0] && end <= key;
     let mut pending = match command {
@@ -136,8 +141,9 @@ fn reads_a_revision(txn: &TxnRequest) -> bool {
     ops.any(|op| matches!(&op.request, Some(Request::RequestRange(range)) if range.revision != 0))
 }
 
-/// etcd overlooks that a delete without an end covers a later put, which then finds no key to take
-/// its value or lease from.
+/// Whether a put with `ignore_value` or `ignore_lease` may follow an open-ended delete that covers
+/// its key. etcd overlooks that conflict, and the put then finds no key to take its value or lease
+/// from.
 fn reuses_a_deleted_key(txn: &TxnRequest) -> bool {
     let (mut pending, mut lowest, mut reused) = (vec![txn], None::<&[u8]>, None::<&[u8]>);
     while let Some(txn) = pending.pop() {

@@ -44,7 +44,7 @@ pub(crate) fn apply(
     Ok(effect)
 }
 
-/// What the request of a normal entry publishes.
+/// Decodes the member attributes that the request of a normal entry publishes, if any.
 pub(super) fn publish(request: Message<'_>) -> Result<Effect, String> {
     if request.has(V2_METHOD) {
         return v2_request(request);
@@ -113,7 +113,7 @@ pub(super) fn make(
     }
     match members.change(change) {
         Ok(()) => {}
-        // etcd makes these two changes.
+        // etcd would make these two changes, but this member list cannot hold the result.
         Err(Reason::Unhealthy) => return Err("it adds too many members".to_owned()),
         Err(Reason::NotEnoughStartedMembers) => return Err("it removes the last voter".to_owned()),
         Err(_) => return Ok(false),

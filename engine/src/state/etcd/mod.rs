@@ -9,11 +9,12 @@
 //!
 //! Invariants:
 //! - X1 A stored entry keeps etcd's bytes unchanged, so every member gets the same ones. A mark
-//!   may precede them (`dialect`).
+//!   that says how the proposing etcd release applies the entry may precede them (`dialect`).
 //! - X2 Every member applies what those bytes decode to, the proposer too.
 //! - X3 Nothing is proposed that makes etcd panic, or that its members apply differently.
 //! - X4 An entry that etcd applies and this state cannot hold stops the member. None is skipped.
-//! - X5 The rolling hash is unseeded while a state is mixed. `Command::Finish` ends both.
+//! - X5 The rolling hash is not computed (it is *unseeded*) while a state is mixed.
+//!   `Command::Finish` ends the mixed mode and starts the hash.
 
 mod dialect;
 mod encode;
@@ -43,7 +44,8 @@ use crate::error::Reason;
 use crate::lease::effective_ttl_s;
 use crate::protobuf::Message;
 
-/// The field beside etcd's request that holds an envelope. etcd ignores it.
+/// The number of the protobuf field, beside etcd's request, in which a Ringbolt member names itself
+/// and its waiting request (the `Envelope`). etcd ignores the field.
 const ENVELOPE: u32 = 2000;
 /// The format level of a mixed state: it has users and roles, but no history id and no patches.
 const MIXED_FORMAT_LEVEL: u32 = 3;
@@ -54,9 +56,10 @@ pub(crate) struct EtcdEntry {
     /// What it asks for. [`State::resolve_etcd`] adds what depends on the state.
     pub(crate) command: Command,
     dialect: Option<Dialect>,
-    /// The name of a founder, which the entry that adds it carries.
+    /// The name of a founding member, which the entry that adds it carries.
     name: String,
-    /// It changes a password to a hash that is not base64, which fails only if there is one.
+    /// The entry changes a password to a hash that is not base64. In etcd that fails only if the
+    /// user can have a password.
     has_invalid_hash: bool,
     /// Why the entry cannot be applied here, if its caller is permitted to make it (X4).
     problem: Option<String>,
@@ -94,8 +97,8 @@ pub(crate) fn with_envelope(stored: &[u8], envelope: &Envelope) -> Bytes {
     entry.bytes(ENVELOPE, envelope.fixed_fields()).finish().into()
 }
 
-/// The native entry with the effect of `stored`, which follows the end of the mixed mode. What was
-/// proposed just before that end is still in etcd's format.
+/// Converts a stored entry in etcd's format to the native entry with the same effect. It is for
+/// entries that were proposed just before the mixed mode ended, but follow that end in the log.
 pub(crate) fn to_native(stored: Bytes) -> Bytes {
     match unwrap(&stored).map(|_| EtcdEntry::decode(stored.clone())) {
         Some(Ok((entry, principal))) => {
@@ -143,7 +146,9 @@ impl EtcdEntry {
                     principal = request::caller(request)?;
                 }
                 Ok(None) => {}
-                // A name that is not UTF-8 matters only where it is added.
+                // A name that is not UTF-8 is a problem only if the entry adds it. Any other change
+                // names something that does not exist here, so a command that always fails stands
+                // in.
                 Err(problem) if request::changes_auth(request) => {
                     entry.command = Command::Auth(AuthChange::RoleAdd { role: String::new() });
                     entry.problem = request::adds_to_auth(request).then_some(problem);
@@ -161,7 +166,8 @@ impl EtcdEntry {
     }
 }
 
-/// etcd 3.6 and 3.7 log no password in clear text. The minimum TTL is left to `resolve_etcd`.
+/// The context for the entries of a running mixed cluster. etcd 3.6 and 3.7 log no password in
+/// clear text, so none has to be hashed. The minimum TTL is left to `resolve_etcd`.
 const LIVE: Context = Context {
     settings: Settings {
         min_lease_ttl_s: 1,
@@ -194,7 +200,8 @@ impl State {
         self.members.version = derived_version(&self.members);
     }
 
-    /// Follows the entry that ends the mixed mode. The next leader's duties set the versions anew.
+    /// Called after the entry that ends the mixed mode. It clears the cluster version and any
+    /// downgrade, and the leader then sets the version anew.
     pub(super) fn end_mixed(&mut self) {
         (self.is_mixed, self.mvcc.keeps_bump) = (false, false);
         (self.cluster_version, self.downgrade_target) = (String::new(), None);
@@ -244,7 +251,8 @@ impl State {
             Command::LeaseGrant(grant) => {
                 grant.ttl = effective_ttl_s(grant.ttl, self.config.min_lease_ttl_s.max(1));
             }
-            // etcd does not check when the password was verified.
+            // etcd does not check at which auth revision the password was verified, so its logins
+            // count as current.
             Command::Auth(AuthChange::Authenticate { revision: revision @ 0, .. }) => {
                 *revision = self.auth.revision();
             }

@@ -76,7 +76,8 @@ pub(crate) fn translate(
     let principal = match (&command, caller(request)?) {
         // etcd checks these callers before it proposes, if at all, and proposes some by itself.
         (Command::Compact(_) | Command::LeaseGrant(_) | Command::Alarm(_), _) => Principal::Server,
-        // Once it is in the log, any revocation of a lease without keys succeeds.
+        // In etcd, once it is in the log, even an anonymous revocation succeeds if the lease has no
+        // keys. A principal without permissions has the same effect here.
         (Command::LeaseRevoke(_), Principal::Anonymous) => Principal::nameless(0),
         (_, caller) => caller,
     };
@@ -99,7 +100,7 @@ pub(crate) fn login_or_version(request: Message<'_>) -> Result<Option<Command>, 
         let target = (downgrade.number(1) != 0).then(|| downgrade.text(2)).transpose()?;
         return Ok(Some(Command::Downgrade(target)));
     }
-    // A login for a JWT has no secret.
+    // A login for a JWT has no secret, and so issues no simple token here.
     let login = request.message(AUTHENTICATE)?;
     let (Ok(user), Some(token)) = (login.text(1), login_token(login.bytes(3))) else {
         return Ok(None);

@@ -201,7 +201,9 @@ fn every_release_of_3_6_and_3_7_is_admitted() {
     }
 }
 
-/// Each row has what precedes a transaction, its operations, and the releases that apply it.
+/// An entry that is marked with an etcd release is applied as that release would, whatever the
+/// cluster version. Each row has the commands before a transaction, its operations, and the
+/// releases that apply it.
 #[test]
 fn a_marked_entry_follows_its_release_whatever_the_cluster_version() {
     const RELEASES: [&str; 7] = ["3.6.8", "3.6.9", "3.6.10", "3.6.11", "3.6.14", "3.7.0", "3.7.1"];

@@ -197,7 +197,8 @@ proptest! {
     }
 }
 
-/// A sealed draft has the bytes of a command that is encoded in one step. A user does not fit.
+/// A draft that gets its envelope later has the same bytes as a command that is encoded in one
+/// step. An envelope with a user is refused.
 #[test]
 fn a_draft_gives_the_same_entry() {
     let principal = Principal::Anonymous;

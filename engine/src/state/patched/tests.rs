@@ -122,8 +122,8 @@ fn a_patch_that_meets_another_value_is_an_error_and_changes_nothing() {
     }
 }
 
-/// A response builds no more than one chunk of patched values. With the others it equals that of a
-/// store without sharing.
+/// A large response builds only its first few patched values at once. When the deferred ones are
+/// added, it equals the response of a store without sharing.
 #[test]
 fn large_responses_lack_their_patched_values() {
     const SIZE: usize = 5000;

@@ -35,7 +35,8 @@ pub(super) struct Collector {
     /// The first key beyond the limit. Set only for results in key order.
     next: Option<Bytes>,
     buffer: Buffer,
-    /// Without it, every emitted key-value has its value.
+    /// Receives the values that are built only when the response is sent. If `None`, every emitted
+    /// key-value has its value.
     pub(super) deferred: Option<Deferred>,
 }
 
@@ -191,7 +192,7 @@ impl Collector {
         Some((next, self.limit as u64))
     }
 
-    /// The key-values that a range of `count` keys is known to return.
+    /// The number of key-values that a range of `count` keys is known to return.
     pub(super) fn expected(&self, count: u64) -> usize {
         let count = usize::try_from(count).ok().filter(|_| !self.filters.any());
         count.unwrap_or(self.matched).min(self.limit)

@@ -200,7 +200,8 @@ impl RangeCursor {
         self
     }
 
-    /// Makes the cursor leave values to `deferred`, for a caller that keeps all key-values at once.
+    /// Makes the cursor leave patched values unbuilt in `deferred`, to bound the memory of a caller
+    /// that keeps all key-values at once.
     #[must_use]
     pub fn deferring(mut self, deferred: Deferred) -> RangeCursor {
         self.defer_to(deferred);
@@ -295,7 +296,8 @@ impl RangeCursor {
         match step {
             Step::More(more) => {
                 if kvs.is_empty() && !more.is_empty() {
-                    // Growing would copy all key-values so far in one step.
+                    // Reserve the full size now, because growing later would copy all key-values so
+                    // far in one step.
                     kvs.reserve(self.collector.expected(self.count));
                 }
                 kvs.extend(more);

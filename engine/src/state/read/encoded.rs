@@ -64,7 +64,8 @@ impl EncodedKvs {
             return;
         }
         if self.chunks.back().is_none_or(|chunk| chunk.size() >= RANGE_CHUNK_BYTES) {
-            // A chunk copies about as much as the one before it. The first may be a short list.
+            // Size the new chunk's buffer by what the previous chunk copied. The first starts
+            // empty, because the list may be short.
             let copied = self.chunks.back().map_or(0, |before| before.literal.len());
             let slack = copied.min(RANGE_CHUNK_SLACK_BYTES);
             self.chunks.push_back(Vec::with_capacity(copied.min(RANGE_CHUNK_BYTES) + slack).into());

@@ -30,7 +30,7 @@ pub fn lease_time_to_live(
 }
 
 /// As [`lease_time_to_live`] on any member, given the remaining seconds that the leader reported.
-/// The keys, which may be many, come apart from the response.
+/// The keys, which may be many, are returned separately from the response.
 #[must_use]
 pub fn lease_with_remaining(
     state: &State,

@@ -10,7 +10,8 @@ use crate::limits::{RANGE_CHUNK_BYTES, RANGE_STEP_KEYS_MAX, RANGE_STREAM_FIRST_K
 use crate::mvcc::{Deferred, Value};
 use crate::state::State;
 
-/// The result of one step of a [`RangeStream`]. A message lacks its patched values.
+/// The result of one step of a [`RangeStream`]. The patched values of a message are not built yet,
+/// and come in its `Deferred`.
 #[derive(Debug, PartialEq)]
 pub enum StreamStep {
     /// Nothing to send yet, because the step only counted or sorted keys.

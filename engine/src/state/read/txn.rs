@@ -43,7 +43,8 @@ pub struct TxnCursor<'a> {
     /// The key-values that the current range has returned so far.
     kvs: Vec<KeyValue>,
     responses: Vec<ResponseOp>,
-    /// Whether values are left to `deferred`, which the current range has while it is read.
+    /// Whether patched values are left unbuilt in `deferred`. While a range is read, its cursor
+    /// holds `deferred`.
     defers: bool,
     deferred: Deferred,
 }

@@ -83,7 +83,8 @@ fn no_new_patch_crosses_a_permission() {
         "grant enable restart guess",
         "grant enable guess restart",
         "grant enable own guess-beside defrag",
-        // Here `a` already has `b`'s value as its base.
+        // In these scripts, `a`'s value already has `b`'s value as its base when the permission is
+        // granted.
         "own grant enable guess",
         "own grant enable guess-beside",
         "own grant enable restart guess",
