@@ -39,7 +39,8 @@ pub struct Batch {
     ends: SmallVec<[usize; 1]>,
 }
 
-/// A value whose bytes belong to the store, or a part of a closed block.
+/// Bytes that are not in `copied`: a value that belongs to the store, or a part of a block that
+/// `BatchBuilder::close_full_block` has closed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct SharedValue {
     /// The offset in `copied` at which the value belongs.
@@ -73,7 +74,8 @@ impl Content {
         match self {
             Content::Bytes(bytes) => bytes,
             Content::Patch(patch) => patch.1.get().unwrap_or_else(|| {
-                // Outside the cell, so that no shard waits for another's expansion.
+                // Build the value before taking the cell, so that no shard waits while another
+                // builds it.
                 let built = patch.0.get().to_bytes();
                 patch.1.get_or_init(|| built)
             }),
@@ -230,8 +232,8 @@ impl BatchBuilder {
         self.shared.extend(batch.shared.iter().map(moved));
     }
 
-    /// Turns the copied bytes into shared parts if they fill a block, so that they move no more.
-    /// An earlier [`BatchLength`] is then invalid.
+    /// If the copied bytes fill a block, turns them into shared parts, so that the growing buffer
+    /// never has to copy them again. An earlier [`BatchLength`] is then invalid.
     pub(super) fn close_full_block(&mut self) {
         if self.copied.len() < WATCH_BLOCK_BYTES {
             return;
@@ -251,7 +253,8 @@ impl BatchBuilder {
     }
 }
 
-/// A batch is accounted by its size, so it must not keep much spare capacity alive.
+/// Converts to `Bytes` without much spare capacity, because only a batch's size counts against the
+/// budget.
 fn tight(bytes: Vec<u8>) -> Bytes {
     let is_tight = bytes.capacity() <= bytes.len() + bytes.len() / 8;
     if is_tight { bytes.into() } else { Bytes::copy_from_slice(&bytes) }

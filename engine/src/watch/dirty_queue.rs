@@ -14,8 +14,8 @@ pub struct DirtyQueue {
     inner: RefCell<Inner>,
     /// Notified whenever a watcher of the stream becomes dirty.
     pub notify: Notify,
-    /// The executor of the stream's task, and its group there. Without it, the task is always woken
-    /// at once.
+    /// The executor of the stream's task, and the task's group there, for deferring its wakeup. If
+    /// `None`, the task is always woken at once.
     io: Option<(Io, u64)>,
     is_wide: Cell<bool>,
 }
@@ -32,14 +32,16 @@ struct Inner {
 }
 
 impl DirtyQueue {
-    /// Creates a queue whose task, when a wide fan-out wakes it, is deferred by `io`, together with
-    /// the others of `group`.
+    /// Creates a queue whose task runs only after the pending requests if an event for many
+    /// watchers (a *wide fan-out*) wakes it. `io` defers it together with the other tasks of
+    /// `group`.
     #[must_use]
     pub fn deferring(io: Io, group: u64) -> DirtyQueue {
         DirtyQueue { io: Some((io, group)), ..DirtyQueue::default() }
     }
 
-    /// True if the queued watchers are part of a wide fan-out, which requests go ahead of.
+    /// True if the queued watchers were woken together with many others (a wide fan-out), so that
+    /// requests go ahead of them.
     #[must_use]
     pub fn is_wide(&self) -> bool {
         self.is_wide.get()

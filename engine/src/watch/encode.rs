@@ -53,7 +53,7 @@ impl<'a> Change<'a> {
         self.message_with(|version| version.to_kv(Values::Full))
     }
 
-    /// The same, with the key-values that `to_kv` makes.
+    /// Like `message`, with the key-values that `to_kv` makes.
     pub(super) fn message_with(&self, mut to_kv: impl FnMut(&VersionRef<'_>) -> KeyValue) -> Event {
         let kv = Some(to_kv(&self.version));
         Event { r#type: self.kind.into(), kv, prev_kv: self.previous.as_ref().map(to_kv) }
@@ -65,7 +65,7 @@ impl<'a> Change<'a> {
         kind_bytes + self.version.field_bytes() + self.previous.map_or(0, |kv| kv.field_bytes())
     }
 
-    /// The same as a `WatchResponse.events` field.
+    /// The encoded size of the message as a `WatchResponse.events` field, with tag and length.
     pub(super) fn field_bytes(&self) -> usize {
         event_field_bytes(self.encoded_bytes())
     }

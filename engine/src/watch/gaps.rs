@@ -17,13 +17,13 @@ pub(super) struct Gaps(BTreeMap<(u64, Revision), Revision>);
 /// One read of history, which uses the gaps of its group and adds to them.
 pub(super) struct Search<'a> {
     gaps: &'a mut Gaps,
-    /// The group's serial number, unless it has only one watcher.
+    /// The group's serial number. `None` if it has only one watcher, for which no gaps are kept.
     group: Option<u64>,
     /// The next known gap.
     ahead: Option<Range<Revision>>,
     /// The revision after the last event, and the value of `scanned` there.
     quiet_since: (Revision, usize),
-    /// The changes read so far. A skip counts as the shortest gap.
+    /// The number of changes read so far. Skipping a gap counts as `WATCH_GAP_CHANGES_MIN` changes.
     pub scanned: usize,
 }
 
@@ -51,7 +51,8 @@ impl Gaps {
             gap = gap.start.min(known.start)..gap.end.max(known.end);
         }
         if self.0.len() == WATCH_GAPS_MAX {
-            // This also ends the gaps of removed groups and of compacted revisions.
+            // Forget all gaps. This is also how those of removed groups and of compacted revisions
+            // go away.
             self.0.clear();
         }
         self.0.insert((group, gap.end), gap.start);
@@ -59,7 +60,7 @@ impl Gaps {
 }
 
 impl Search<'_> {
-    /// If `revision` is in a known gap, returns the end of that.
+    /// If `revision` is in a known gap, returns the end of the gap.
     pub(super) fn skip(&mut self, revision: Revision) -> Option<Revision> {
         if self.ahead.as_ref()?.end <= revision {
             self.ahead = self.gaps.first_ending_from(self.group?, revision.next());
@@ -69,7 +70,8 @@ impl Search<'_> {
         Some(end)
     }
 
-    /// Notes that `revision` is the first since the last call that may have an event.
+    /// Records the revisions since the last call and before `revision`, which have no event, as a
+    /// gap if they are long enough.
     pub(super) fn end_gap(&mut self, revision: Revision) {
         let (start, scanned) =
             std::mem::replace(&mut self.quiet_since, (revision.next(), self.scanned));

@@ -30,7 +30,8 @@ pub(super) struct Group {
     pub open_batch: Option<Box<(Revision, BatchBuilder)>>,
     /// The revision of the first event for which the idle watchers have yet to be woken.
     pub touched: Option<Revision>,
-    /// Where the group's events are in the long revision that was last published or read.
+    /// The range of sub revisions that holds the group's events, in the last revision with very
+    /// many changes that was published or read.
     pub span: Option<Rc<Cell<Span>>>,
     /// The cost of the last [`Group::first_to_read`] that history reads have not yet amortized. The
     /// search is not repeated until this reaches zero.
@@ -63,7 +64,8 @@ impl Group {
         }
     }
 
-    /// Records the place of an event that is being published, before it touches the group.
+    /// Extends `span` to an event that is being published, if that lies far into a long revision.
+    /// Must be called before [`Group::touch`] for the event.
     pub(super) fn extend_span(&mut self, event: &EventRef<'_>) {
         let (revision, sub) = (event.main, sub_revision(event));
         if (sub as usize) < WATCH_HISTORY_SCAN_MAX {
@@ -77,7 +79,8 @@ impl Group {
         self.span = Some(Rc::new(Cell::new(span)));
     }
 
-    /// The span that the readers of `revision` share, if that is long.
+    /// The bounds of the group's events within `revision`, which all its readers share. `None` if
+    /// the revision is short, or if `span` is in use for a revision that is being published.
     pub(super) fn span_of(
         &mut self,
         revision: Revision,
@@ -147,7 +150,7 @@ impl Group {
     pub(super) fn drop_oldest(&mut self) -> usize {
         let old = self.ring.pop_front().expect("the ring is not empty");
         if self.ring.capacity() > 4 * (self.ring.len() + 1) {
-            // Only the batches are accounted, not the slots that they once filled.
+            // Shrink the ring, because the budget counts only the batches, not the empty slots.
             self.ring.shrink_to(2 * self.ring.len());
         }
         self.ring_bytes -= old.held_bytes();
@@ -168,7 +171,8 @@ impl Group {
     ) -> (Revision, usize) {
         let later = mvcc.changes_since(Revision(until.0 - 1));
         let changes = mvcc.changes_since(next).saturating_sub(later);
-        // A slow watcher of a busy range stands right before its next event.
+        // No search is needed if the very next change matches, as for a slow watcher of a busy
+        // range.
         let is_next = || mvcc.events(next).next().is_some_and(|event| self.spec.matches(&event));
         if changes <= WATCH_HISTORY_SCAN_MAX || is_next() {
             return (next, 0);

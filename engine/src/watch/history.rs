@@ -269,7 +269,8 @@ impl StreamedEvents {
             .take_while(move |event| event.main == revision && sub_revision(event) < end)
     }
 
-    /// Of two changes to a key in the compacted revision, the first may be removed at any time.
+    /// Whether the watcher gets this event. Of two changes to a key in the compacted revision, the
+    /// first may be removed at any time, so it is always left out.
     fn matches(&self, event: &EventRef<'_>, mvcc: &Mvcc) -> bool {
         self.spec.matches(event) && mvcc.is_kept(event, self.compacted)
     }

@@ -90,7 +90,8 @@ pub enum Pull {
         header: Revision,
         /// The events, shared by all watchers of the group.
         batch: Rc<Batch>,
-        /// The watcher's move, if the batch is from the ring: see [`Hub::pull_same_position`].
+        /// The watcher's position before and after this pull, if the batch is from the ring: see
+        /// [`Hub::pull_same_position`].
         position: Option<WatcherPosition>,
     },
     /// One revision that is too large to buffer or to scan at once, so the caller streams it from
@@ -125,7 +126,8 @@ struct Watcher {
     id: i64,
     /// True if the watcher received events since the last round of periodic progress.
     had_events: bool,
-    /// True from a start in the past, or a read of history, until the watcher is idle.
+    /// Whether the watcher may get several revisions in one batch (WH6). True from a start in the
+    /// past, or a read of history, until the watcher is idle.
     is_catching_up: bool,
     group: u32,
     next: Revision,
@@ -153,7 +155,7 @@ pub struct Hub {
     /// The store's revision at the last step of publishing.
     applied: Revision,
     round: Round,
-    /// See [`Hub::set_pinned`].
+    /// A revision that stays readable despite compaction; see [`Hub::set_pinned`].
     pinned: Option<Revision>,
     gaps: Gaps,
     /// The changes and keys that pulls have scanned.
@@ -309,7 +311,8 @@ impl Hub {
         self.groups_created += 1;
         let group = groups.insert(Group::new(spec, self.groups_created, self.published.next()));
         if let Some((revision, _)) = self.round.paused_at {
-            // The group has missed a part of this round, which its watchers read from history.
+            // Publishing is paused within a revision, and the new group has missed the events
+            // matched so far. Its watchers read them from history.
             groups[group].ring_from = revision.next();
             groups[group].touch(group, self.published.next(), &mut self.round.touched);
         }
@@ -401,14 +404,14 @@ impl Hub {
     }
 
     /// Tells the hub that this revision stays readable, whatever is compacted. While publishing has
-    /// steps left, one at or below the published revision must be pinned.
+    /// steps left, a revision at or below the published one must be pinned.
     pub(crate) fn set_pinned(&mut self, revision: Option<Revision>) {
         self.pinned = revision;
     }
 
     /// The compacted revision that applies to a read of the events from `next` on.
     fn compacted_for(&self, next: Revision, mvcc: &Mvcc) -> Revision {
-        // A pin does not bring back what a snapshot or a fence has skipped.
+        // A pin cannot bring back the revisions that an installed snapshot or a fence has skipped.
         let pinned = self.pinned.map(|pinned| pinned.max(mvcc.jumped_to));
         pinned
             .filter(|pinned| *pinned < next)
@@ -469,7 +472,8 @@ impl Hub {
             let is_wanted = group.dirty > 0 && self.rings_bytes <= self.rings_bytes_max;
             let is_short = group.ring.len() <= WATCH_RING_UNREAD_MAX
                 && group.ring_bytes <= self.rings_bytes_max / 8;
-            // The bytes of an empty ring are those of the open batch.
+            // An empty ring can still count bytes, those of the open batch, which cannot be
+            // dropped.
             if group.ring.is_empty() || (is_wanted && (is_short || group.ring.len() == 1)) {
                 break;
             }

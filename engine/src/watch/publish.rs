@@ -33,7 +33,8 @@ pub(super) struct Round {
     pub paused_at: Option<(Revision, u32)>,
     /// The groups to wake. Some may have been removed since.
     pub touched: VecDeque<usize>,
-    /// The number of watchers that may still be woken ahead of requests.
+    /// The number of watchers that this round may still wake at once. The streams of further
+    /// watchers run after the pending requests.
     narrow_left: usize,
     /// The last revision that was published without matching.
     skipped_to: Revision,
@@ -49,7 +50,8 @@ impl Hub {
     /// Publishes the events up to the store's current revision, for about `work` units. Watchers
     /// are only marked dirty; they pull the events later.
     ///
-    /// Returns true if more steps are needed. The caller must then see to [`Hub::set_pinned`].
+    /// Returns true if more steps are needed. The caller must then pin the published revision, and
+    /// report that with [`Hub::set_pinned`].
     pub fn publish_step(&mut self, mvcc: &Mvcc, mut work: usize) -> bool {
         self.applied = mvcc.revision();
         if self.watchers.is_empty() {
@@ -78,8 +80,9 @@ impl Hub {
         while self.publish_step(mvcc, usize::MAX) {}
     }
 
-    /// Leaves it to each watcher to read the unpublished events from history, which also detects a
-    /// gap (WH5). After a snapshot install, they may be compacted.
+    /// Publishes all revisions without matching their events. Each watcher then reads them from
+    /// history, which also detects if they are compacted (WH5), as they may be after a snapshot
+    /// install.
     #[cold]
     pub(crate) fn skip_matching(&mut self) {
         for (id, group) in &mut self.groups {
@@ -92,7 +95,8 @@ impl Hub {
     fn match_events(&mut self, mvcc: &Mvcc, work: &mut usize) {
         let paused_at = self.round.paused_at.take();
         let from = paused_at.unwrap_or((self.published.next(), 0));
-        // A round that has paused ends with its revision, so that its watchers wait no longer.
+        // A round that has paused within a revision ends with that revision, so that its watchers
+        // do not also wait for later ones.
         let mut last = paused_at.map_or(self.applied, |(revision, _)| revision);
         let (mut matched, mut revision) = (Vec::new(), from.0);
         for event in mvcc.events_at(from) {
@@ -171,12 +175,14 @@ impl Hub {
         self.round.touched.shrink_to(WATCH_NARROW_WATCHERS_MAX);
     }
 
-    /// Establishes WH4 for a touched group, once the round's events are matched.
+    /// Completes the ring of a touched group once the round's events are matched, so that it has
+    /// every event from `ring_from` on (WH4).
     pub(super) fn complete_ring(&mut self, id: usize) {
         let group = &mut self.groups[id];
         group.seal();
         if self.published == self.round.skipped_to {
-            // Matching may have stopped in the middle of the span's revision.
+            // Matching was skipped, perhaps in the middle of the span's revision, so neither the
+            // span nor the ring is complete.
             group.span = None;
             self.rings_bytes -= group.discard_ring(self.published);
         }
@@ -184,7 +190,8 @@ impl Hub {
 
     /// Marks a group's watchers dirty. `first` is the revision of the group's first new event.
     ///
-    /// A group above `narrow_left` is a *wide* fan-out, whose streams run after the requests.
+    /// A group with more watchers than `narrow_left` is a *wide* fan-out, whose streams run after
+    /// the pending requests.
     fn wake_group(&mut self, id: usize, first: Revision) {
         let group = &mut self.groups[id];
         group.dirty += group.idle.len();

@@ -346,8 +346,8 @@ fn cancelling_many_watchers_takes_linear_time() {
     assert_eq!((hub.watchers_count(), queue.dirty_count()), (1, 1));
 }
 
-/// A publish wakes a limited number of watchers ahead of requests. A small group stays among them
-/// beside a wide one, and a queue stops being wide once it has been served.
+/// A publish wakes only a limited number of watchers ahead of requests. A small group is still
+/// woken at once beside a large one, and a queue stops being deferred once it has been served.
 #[test]
 fn only_a_wide_fan_out_is_deferred() {
     let mut mvcc = Mvcc::new();
@@ -744,8 +744,9 @@ fn a_fence_cancels_an_idle_watcher() {
     assert!(matches!(hub.pull(watcher, &mvcc, 1024), Pull::Compacted(Revision(100))));
 }
 
-/// The usual compaction after a large delete is at its revision, and must not make each watcher
-/// encode all of it. Removal, which takes the first of two changes to a key, changes no event.
+/// The usual compaction after a large delete is at the delete's revision, and must not make each
+/// watcher encode all of it at once. Removal then drops the first of two changes to a key, which
+/// must not change the events being streamed.
 #[test]
 fn the_compacted_revision_is_streamed_too() {
     let mut mvcc = Mvcc::new();

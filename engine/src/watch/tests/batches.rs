@@ -8,8 +8,9 @@ fn burst(mvcc: &mut Mvcc, hub: &mut Hub, count: usize) {
     hub.publish(mvcc);
 }
 
-/// Some clients read only the first event of a response. A watcher that replays the same revisions
-/// is at the same position, but shares no batch with the others.
+/// Some clients read only the first event of a response, so a live watcher gets one batch per
+/// revision. A watcher that replays the same revisions is at the same position, but gets them all
+/// in one batch of its own.
 #[test]
 fn a_live_watcher_gets_each_revision_alone() {
     let mut mvcc = Mvcc::new();

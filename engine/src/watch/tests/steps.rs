@@ -15,8 +15,9 @@ fn put_all(mvcc: &mut Mvcc) {
     put(mvcc, &Vec::from_iter(names.iter().map(String::as_str)), "v");
 }
 
-/// Neither the events nor the groups of a revision lengthen a step, and no watcher is woken before
-/// the revision is matched. The same holds for the groups after a jump.
+/// A step of publishing stays short however many events or groups a revision has, and no watcher is
+/// woken before the whole revision is matched. Steps are also short after a fence, which wakes
+/// every group.
 #[test]
 fn a_step_of_publishing_is_bounded() {
     let mut mvcc = Mvcc::new();
@@ -41,7 +42,8 @@ fn a_step_of_publishing_is_bounded() {
     }
 }
 
-/// A compaction overtakes the hub. The pin keeps the events, also those that fit in no ring.
+/// A compaction passes revisions that are not published yet. The pin keeps their events readable,
+/// also those that fit in no ring.
 #[test]
 fn a_pin_saves_late_events_from_a_compaction() {
     let mut mvcc = Mvcc::new();
@@ -61,8 +63,8 @@ fn a_pin_saves_late_events_from_a_compaction() {
     assert_eq!(got.filter(|event| event.prev_kv.is_some()).count(), KEYS + 1);
 }
 
-/// Watchers of a prefix that is too large for a lookup in the index resume at unequal revisions,
-/// together or one after another. All of them cost little more than one.
+/// Watchers of a prefix that is too large for a lookup in the index resume at different revisions,
+/// together or one after another. Catching all of them up must cost little more than for one.
 #[test]
 fn equal_watchers_share_the_search_of_history() {
     const CHANGES: usize = 10 * WATCH_HISTORY_SCAN_MAX;
