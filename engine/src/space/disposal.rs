@@ -89,9 +89,10 @@ impl Disposal {
         self.queue.borrow().is_empty()
     }
 
-    /// Closes the files whose descriptors the WAL needs for its `sealed_count` segments.
+    /// Closes queued files, so that the WAL has enough file descriptors for its `sealed_count`
+    /// segments.
     pub fn make_room_for(&self, sealed_count: usize) {
-        // The first file belongs to the truncating task.
+        // Keep at least the first file, which the truncating task is using.
         self.queue.borrow_mut().truncate(DISPOSAL_FILES_MAX.saturating_sub(sealed_count).max(1));
     }
 

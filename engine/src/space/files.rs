@@ -1,7 +1,7 @@
 //! File operations on `*.reserve` files.
 //!
 //! A reserve file has no content, so it needs no sync. Its name is random and never reused: an
-//! operation that a killed process left in flight cannot hit a file of the next run.
+//! operation that a killed process left in flight cannot hit a file of the next process.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ pub(super) struct Reserve {
     pub file: Option<PathBuf>,
 }
 
-/// Whether `name` is the file name of a reserve, from this run or an earlier one.
+/// Whether `name` is the file name of a reserve, from this process or an earlier one.
 #[must_use]
 pub fn is_reserve(name: &str) -> bool {
     name.ends_with(SUFFIX)
@@ -36,7 +36,7 @@ pub async fn truncate_file(io: &Io, path: &Path, size: u64) -> io::Result<File> 
     Ok(file)
 }
 
-/// Whether a file of an earlier run can be the reserve: no killed process still has it locked,
+/// Whether a file of an earlier process can be the reserve: no killed process still has it locked,
 /// and all of its blocks are allocated. A copy of the data directory may have made it sparse.
 ///
 /// It must also have no other name. A reserve becomes a checkpoint by two renames. If a power loss
@@ -65,7 +65,7 @@ pub(super) async fn preallocate(
     };
     assert!(bytes >= old_bytes, "SR3: a reserve of {old_bytes} bytes is to grow to {bytes}");
     let file = io.disk().open(&path, OpenFlags::CREATE).await?;
-    // The lock tells the next run that an operation on this file may still be in flight.
+    // The lock tells the next process that an operation on this file may still be in flight.
     let _ = file.lock().await;
     let error = match file.allocate(bytes).await {
         Ok(()) => return Ok(Reserve { bytes, file: Some(path) }),

@@ -6,10 +6,11 @@
 //! The reserve also includes the size of one segment. Recovery after a crash needs a new segment;
 //! on a full disk `release` provides the space, and the remainder still fits a checkpoint.
 //!
-//! A checkpoint leaves the previous one as the next reserve, which is too small if the state has
-//! grown. That growth must be free as well, or this checkpoint would be the last one that fits. It
-//! is not preallocated, because that would raise the disk use of every growing store by half. The
-//! same holds for the tombstones by which the state grows while a full disk is being emptied.
+//! After a checkpoint, the file of the previous checkpoint becomes the next reserve, which is too
+//! small if the state has grown. So space for that growth must be free as well, or this checkpoint
+//! would be the last one that fits. The space is not preallocated, because that would raise the
+//! disk use of every growing store by half. The same holds for the tombstones by which the state
+//! grows while a full disk is being emptied.
 //!
 //! The reserve is in the checkpoint directory. If the WAL is on another file system, no space moves
 //! between the reserve and the segments, and `headroom` provides the segment for recovery.
@@ -26,14 +27,14 @@ use crate::space::files::{Reserve, is_usable, random_path, truncate_file};
 /// The accounting of the reserve. `Reserver` updates it; the WAL and `Disposal` consult it.
 #[derive(Debug, Default)]
 pub struct Reservation {
-    /// Size of the first segment of the next run. As much again allows for growth of the state
-    /// between two updates of `checkpoint_bytes`.
+    /// Size of the segment that the next start will create. The reserve includes it, and as much
+    /// again for growth of the state between two updates of `checkpoint_bytes`.
     segment_bytes: u64,
     /// Upper bound on the size of the next checkpoint; 0 while unknown.
     pub(super) checkpoint_bytes: Cell<u64>,
     /// Space that segments leave free while `checkpoint_bytes` is unknown.
     estimated_bytes: Cell<u64>,
-    /// What deletes may add to it.
+    /// What the tombstones of future deletes may add to the size of the next checkpoint.
     pub tombstone_bytes: Cell<u64>,
     /// Size of the newest checkpoint file; 0 without one.
     newest_bytes: Cell<u64>,
@@ -49,12 +50,13 @@ pub struct Reservation {
     pub(super) in_use: Cell<bool>,
     /// The last attempt to grow the reserve failed.
     pub(super) allocation_failed: Cell<bool>,
-    /// Why, unless it was for lack of space.
+    /// The error of that attempt, unless it failed for lack of space.
     pub fault: Fault,
 }
 
 impl Reservation {
-    /// An empty reservation. `segment_bytes` is the size of the first segment of the next run.
+    /// An empty reservation. `segment_bytes` is the size of the segment that the next start will
+    /// create.
     pub fn new(segment_bytes: u64) -> Reservation {
         Reservation { segment_bytes, largest_bytes: Cell::new(u64::MAX), ..Reservation::default() }
     }
@@ -77,15 +79,16 @@ impl Reservation {
         self.checkpoint_bytes() + self.tombstone_bytes.get()
     }
 
-    /// While it `is_short`, the size of the largest checkpoint for which it would not be. A tiny
-    /// reserve lacks even the margin, but takes a checkpoint that frees the old one and its WAL.
+    /// While the reserve `is_short`, the size of the largest checkpoint for which it would suffice;
+    /// otherwise `None`. A tiny reserve lacks even the margin for a segment, but still accepts a
+    /// small checkpoint, because that frees the old checkpoint and its WAL.
     pub fn sufficient_for_bytes(&self) -> Option<u64> {
         let margin = self.required_bytes() - self.checkpoint_bytes();
         let reserved = self.reserved_bytes();
         self.is_short().then(|| reserved.saturating_sub(margin).max(reserved.min(margin)))
     }
 
-    /// Raises the expected checkpoint size to that of a checkpoint file from an earlier run.
+    /// Raises the expected checkpoint size to that of a checkpoint file from an earlier process.
     pub fn note_checkpoint(&self, bytes: u64) {
         self.checkpoint_bytes.set(self.checkpoint_bytes().max(bytes));
     }
@@ -102,8 +105,9 @@ impl Reservation {
         self.verified_bytes.set(0);
     }
 
-    /// Notes that `free_bytes` are free beside the reserve. Returns whether both together hold the
-    /// reserve and the growth. The check is due again when the state outgrows them or the target.
+    /// Records that `free_bytes` are free beside the reserve. Returns whether that is enough for
+    /// the next checkpoint and for the reserve of the one after it. The check is due again when the
+    /// state outgrows that space or the reserve's target size.
     pub(super) fn verify(&self, free_bytes: u64) -> bool {
         let margin = self.required_for(0);
         let room = free_bytes.saturating_add(self.preallocated_bytes() + self.newest_bytes.get());
@@ -114,7 +118,8 @@ impl Reservation {
         self.peak_bytes() <= largest
     }
 
-    /// Like `note_checkpoint`, for a reserve file of `bytes`: inverts `target_bytes`.
+    /// Raises the expected checkpoint size to the one for which a reserve file of `bytes` was
+    /// allocated. It inverts `target_bytes`.
     pub fn note_reserve(&self, bytes: u64) {
         self.note_checkpoint(bytes.saturating_sub(2 * self.segment_bytes) / 9 * 8);
     }
@@ -240,7 +245,8 @@ impl Reservation {
 mod tests {
     use super::*;
 
-    /// A follower with 0 here would never get the snapshot that ends its shortage.
+    /// A reserve that is smaller than the margin must still accept a small snapshot. Otherwise a
+    /// follower with a full disk would never get the snapshot that ends its shortage.
     #[test]
     fn a_reserve_below_the_margin_still_takes_a_small_snapshot() {
         let reservation = Reservation::new(1000);
@@ -252,7 +258,8 @@ mod tests {
         }
     }
 
-    /// The writes that wait for space must not get in while a checkpoint has the reserve.
+    /// A reserve that failed to grow still counts as short while a checkpoint uses it. Otherwise
+    /// the writes that wait for space would be let in.
     #[test]
     fn a_short_reserve_stays_short_while_it_is_lent() {
         let reservation = Reservation::new(1000);

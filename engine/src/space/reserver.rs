@@ -109,9 +109,9 @@ impl Reserver {
         self.reservation.preallocated_bytes()
     }
 
-    /// Ends `take_reserve`, whether the checkpoint succeeded or not. `previous` is the path and
-    /// size of an obsolete checkpoint. It becomes the new reserve, unless it is linked or
-    /// is replaced by a smaller file.
+    /// Ends the loan of `take_reserve`, whether the checkpoint succeeded or not. `previous` is the
+    /// path and size of an obsolete checkpoint. It becomes the new reserve, unless it has another
+    /// hard link or is replaced by a smaller file.
     pub async fn return_reserve(&self, previous: Option<(&Path, u64)>) {
         let mut reserve = None;
         // A linked file may be an operator's backup; the next checkpoint must not overwrite it.
@@ -129,8 +129,9 @@ impl Reserver {
     }
 
     /// Lets the next segment take `bytes` of the checkpoint's space, and truncates the reserve if
-    /// less is free. Returns false if that would leave no segment for a recovery, or if the last
-    /// such segment has not been created. No checkpoint may have the reserve.
+    /// less is free. Returns false if that would leave no space for the segment that a recovery
+    /// needs, or if the segment of the previous loan has not been created yet. No checkpoint may be
+    /// using the reserve.
     pub async fn lend_to_segment(&self, bytes: u64) -> bool {
         let reservation = &self.reservation;
         if reservation.is_lending.get() {
@@ -253,7 +254,8 @@ impl Reserver {
     async fn grow_once(&self) -> io::Result<()> {
         let reservation = &self.reservation;
         if reservation.is_lending.get() {
-            // Even an allocation that fails would take the segment's space for a moment.
+            // Space is lent to a segment that has not been created yet. Even an allocation that
+            // fails would take that space for a moment, so none is tried.
             return Err(io::ErrorKind::StorageFull.into());
         }
         if reservation.is_too_small() {
