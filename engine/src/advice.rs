@@ -1,12 +1,12 @@
-//! The steps that several refusals share. A member cannot know whether its cluster will have a
-//! quorum when the operator acts, so each text covers both states.
+//! Advice for the operator that several error messages share. A member cannot know whether its
+//! cluster will have a quorum when the operator acts, so each text covers both cases.
 
 use std::fmt::Display;
 use std::path::Path;
 
 use crate::types::MemberId;
 
-/// For two histories of one cluster.
+/// For members with the same cluster id whose logs do not go back to the same beginning.
 pub(crate) const KEEP_EITHER: &str = "if a volume is missing, mount it and restart. Otherwise stop \
     the members of the history to give up, and move their data directories away. If the other has \
     no quorum, stop it too and start one of its members with --force-new-cluster; if it has one, \
@@ -57,7 +57,8 @@ pub(crate) fn already_bootstrapped(id: MemberId) -> String {
     )
 }
 
-/// For a sole voter that the history `other` counts as a member.
+/// For a sole voter with a store of its own, which another cluster lists as a member. `other` is
+/// the id of that cluster's history, if known.
 pub(crate) fn counted_elsewhere(other: Option<String>) -> String {
     let history = other.map(|history| format!(", history {history},")).unwrap_or_default();
     format!(

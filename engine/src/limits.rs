@@ -11,7 +11,7 @@ pub const FILE_NAME_BYTES_MAX: usize = 255;
 pub const WAL_SEGMENT_NUMBER_MAX: u32 = 1 << 31;
 /// Maximum pending proposals of one member. Further ones get `TooManyRequests`.
 pub const PROPOSALS_WAITING_MAX: usize = 16 * 1024;
-/// Writes that can wait for room do so while the member's pending proposals have this size.
+/// Writes that can wait for room in the queue do so while its proposals have this many bytes.
 pub const PROPOSALS_ROOM_BYTES: usize = 16 * 1024 * 1024;
 /// A proposal up to this size is exempt from `PROPOSALS_BYTES_MAX`.
 pub const PROPOSAL_SMALL_BYTES: usize = 4096;
@@ -67,15 +67,15 @@ pub const LEASE_REVOKES_INTERVAL: Duration = Duration::from_micros(2500);
 pub const TIME_SLICE_MIN: Duration = Duration::from_micros(20);
 /// Under load, requests get this many times the CPU time of a low-priority background job.
 pub const TIME_SLICE_FOREGROUND_RATIO: u32 = 8;
-/// The same for a paced job that is ahead of its schedule.
+/// The same ratio for a job that has a deadline and is ahead of its schedule.
 pub const TIME_SLICE_PACED_RATIO: u32 = 32;
-/// A paced job rests for as long as earns it a slice of this length.
+/// While clients write, a job with a deadline rests long enough to earn a slice of this length.
 pub const TIME_SLICE_PACED: Duration = Duration::from_micros(125);
-/// The time in which the share of a job that is not paced rises to that of the requests.
+/// A job without a deadline gets ever more CPU time, and after this long as much as the requests.
 pub const TIME_SLICE_AGING: Duration = Duration::from_secs(30);
 /// The longest time slice of a background job that is not urgent.
 pub const TIME_SLICE_MAX: Duration = Duration::from_micros(500);
-/// That of an urgent one, which must match a whole pass of the executor on a saturated shard.
+/// The longest slice of an urgent job. It must match a whole executor pass on a saturated shard.
 pub const TIME_SLICE_URGENT_MAX: Duration = Duration::from_millis(2);
 /// History removal is spread over half of the time between two compactions, but at most this.
 pub const REMOVAL_TIME_MAX: Duration = Duration::from_secs(30);
@@ -88,30 +88,30 @@ pub const COMPACTION_BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(20)
 /// A checkpoint starts when the WAL has grown by this many bytes, or by the state's size if that is
 /// larger.
 pub const CHECKPOINT_LOG_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// For a small state that limit falls to this multiple of its size, so that its directory is small.
+/// For a small state, that WAL limit falls to this multiple of the state's size, to save disk.
 pub const CHECKPOINT_SMALL_STATE_FACTOR: u64 = 3;
-/// It falls no further than this.
+/// The WAL limit of a small state falls no further than this.
 pub const CHECKPOINT_SMALL_LOG_BYTES_MIN: u64 = 8 * 1024 * 1024;
-/// A checkpoint is not throttled while it has written less than this multiple of what the WAL has
+/// A checkpoint is not throttled while it has written less than this multiple of the WAL's growth
 /// since it began. A slower one would let the WAL and the history grow without bound.
 pub const CHECKPOINT_LEAD_FACTOR: u64 = 2;
-/// It yields the device only with this larger lead. Rests must not bring it so far behind that it
-/// then writes at full speed, nor add much to the WAL's size.
+/// A checkpoint pauses for WAL writes only with this larger lead. Pauses must not bring it so far
+/// behind that it then writes at full speed, nor add much to the WAL's size.
 pub const CHECKPOINT_YIELD_LEAD_FACTOR: u64 = 8;
-/// A checkpoint stops yielding the device when nothing has been appended for this long.
+/// A checkpoint stops pausing for WAL writes when nothing has been appended for this long.
 pub const CHECKPOINT_IDLE_TIME: Duration = Duration::from_secs(2);
-/// A checkpoint takes as much of the shard's time as it needs for half of this rate to all of it.
+/// A checkpoint takes just enough of the shard's time to reach between half this rate and this.
 pub const CHECKPOINT_PACED_BYTES_PER_S: u64 = 64 * 1024 * 1024;
-/// It takes more if it would last longer than this.
+/// A checkpoint takes more of the shard's time if it would otherwise last longer than this.
 pub const CHECKPOINT_PACED_TIME_MAX: Duration = Duration::from_millis(1 << 15);
-/// A checkpoint waits for a removal, and for each round of the peers' checkpoints, while the WAL
-/// grows by at most this part of its limit.
+/// A due checkpoint waits for history removal, and for each round of the peers' checkpoints, while
+/// the WAL grows by at most 1/n of the limit that made it due.
 pub const CHECKPOINT_DELAY_DIVISOR: u64 = 8;
-/// The most rounds that it waits for. An odd number of voters needs no more.
+/// The most rounds of the peers' checkpoints to wait for. An odd number of voters needs no more.
 pub const CHECKPOINT_ROUNDS_MAX: u64 = 2;
-/// It waits for the peers' statuses while the WAL grows by at most this part of its limit.
+/// A due checkpoint waits for the peers' statuses while the WAL grows by at most 1/n of its limit.
 pub const CHECKPOINT_NOTICE_DIVISOR: u64 = 4 * CHECKPOINT_DELAY_DIVISOR;
-/// If a peer waits, it aims to end before the WAL has grown by this part of its limit.
+/// If a peer awaits its turn, a checkpoint aims to end before the WAL grows by 1/n of its limit.
 pub const CHECKPOINT_ROUND_DIVISOR: u64 = 2 * CHECKPOINT_DELAY_DIVISOR;
 /// Maximum bytes appended between two checks of whether a checkpoint is due.
 pub const CHECKPOINT_CHECK_BYTES_MAX: u64 = 1024 * 1024;
@@ -128,9 +128,9 @@ pub const FILE_TIME_LAG_MAX: Duration = Duration::from_millis(50);
 pub const SUPERSEDED_TIME_BASE: Duration = Duration::from_secs(30);
 /// The time that is added for each MB of checkpoint. A copy takes about that long on a gp3 volume.
 pub const SUPERSEDED_TIME_PER_MB: Duration = Duration::from_millis(60);
-/// They go at once unless this many bytes are free, and room for one checkpoint besides.
+/// Superseded files are deleted at once unless this much is free, plus room for one checkpoint.
 pub const SUPERSEDED_FREE_BYTES_MIN: u64 = 128 * 1024 * 1024;
-/// How often the conditions for keeping them are checked.
+/// How often the conditions for keeping superseded files are checked.
 pub const SUPERSEDED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The delay before a failed checkpoint is retried, and before a rejected write may force another
 /// checkpoint.
@@ -142,13 +142,13 @@ pub const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub const STARTUP_SPACE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often startup checks the free space during `STARTUP_SPACE_WAIT_MAX`.
 pub const STARTUP_SPACE_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The reads whose entries are being decoded or applied during the scan of the WAL.
+/// Maximum groups of entries that are being decoded or applied while startup scans the WAL.
 pub const REPLAY_GROUPS_AHEAD: usize = 3;
 /// The scanned entries that may wait for a batch that records their commit.
 pub const REPLAY_UNCOMMITTED_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// How often a replica checks which of its files belong in the page cache.
 pub const PAGE_CACHE_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The spare memory for a running member's cached files. A start asks for about as much.
+/// Page cache for a member's files, in percent of its stored size. A start asks for about as much.
 pub const PAGE_CACHE_STORED_PERCENT: u64 = 300;
 /// A start waits for a checkpoint if the WAL is this many times its limit, as in a crash loop.
 pub const CHECKPOINT_OVERDUE_FACTOR: u64 = 3;
@@ -197,19 +197,19 @@ pub const TXN_LEVELS_MAX: usize = 256;
 pub const TXN_MESSAGE_DEPTH_MAX: usize = 2 * (TXN_LEVELS_MAX + 1);
 /// Maximum keys returned, and keys and versions scanned, in one step of a range read: under 200 µs.
 pub const RANGE_STEP_KEYS_MAX: usize = 500;
-/// The keys that a delete finds at a time, and the most `prev_kvs` of ranges that one reply holds.
+/// The keys that a delete finds at a time, and the most `prev_kvs` that a reply holds in memory.
 pub const DELETE_KVS_MAX: usize = 256;
 /// The keys that one slice of an entry deletes, compares or reads: about 0.1 ms.
 pub const APPLY_SLICE_KEYS: usize = 500;
-/// A put counts as this many of them.
+/// A put counts as this many of the `APPLY_SLICE_KEYS`.
 pub const APPLY_PUT_KEYS: usize = 8;
 /// The keys that a revocation takes from its lease at once.
 pub const REVOKE_BATCH_KEYS: usize = 128;
 /// The keys or versions of a replaced state that are freed in one slice.
 pub const FREES_PER_SLICE: usize = 2048;
-/// The leases that a new leader gives their deadlines in one turn.
+/// The number of leases whose deadlines a new leader sets in one pass of the replica's loop.
 pub const LEASES_PER_SLICE: usize = if cfg!(test) { 4 } else { 1000 };
-/// A response refers to a value of at least this size, until its connection's shard sends it.
+/// A response refers to a value of at least this size, instead of copying it, until it is sent.
 pub const REFERENCED_VALUE_BYTES_MIN: usize = 2048;
 /// Target size of one chunk of a range response.
 pub const RANGE_CHUNK_BYTES: usize = 64 * 1024;
@@ -239,17 +239,17 @@ pub const MEMORY_PROCESS_BYTES: u64 = 32 * 1024 * 1024;
 pub const MEMORY_WASTE_DIVISOR: u64 = 4;
 /// The memory that deleting a key takes until it is compacted.
 pub const MEMORY_KEY_DELETE_BYTES: u64 = 128;
-/// The part of that which needs new pages however fragmented the heap is: the tombstone's record.
+/// The part of `MEMORY_KEY_DELETE_BYTES` that always needs new pages: the tombstone's record.
 pub const MEMORY_TOMBSTONE_BYTES: u64 = 64;
 /// This fraction of the limit is left for the kernel's memory and the writes in flight.
 pub const MEMORY_MARGIN_DIVISOR: u64 = 16;
-/// The least that is left for them.
+/// The least memory that is left for the kernel and the writes in flight.
 pub const MEMORY_MARGIN_BYTES_MIN: u64 = 16 * 1024 * 1024;
-/// The queues between members and the watchers' rings are sized in this fraction of free memory.
+/// Each buffer, such as a peer's queue or the watchers' rings, may take 1/n of the free memory.
 pub const MEMORY_BUFFER_DIVISOR: u64 = 16;
-/// That unit never falls below this.
+/// The size allowed for such a buffer never falls below this.
 pub const MEMORY_BUFFER_BYTES_MIN: u64 = 1024 * 1024;
-/// The units of entries that may be on their way to a follower, or wait there to be applied.
+/// The entries in flight to a follower, or unapplied there, may fill this many such buffers.
 pub const MEMORY_BUFFERS_PER_FOLLOWER: u64 = 4;
 /// An entry of many tiny puts takes this many times its size once it is applied.
 pub const MEMORY_ENTRY_GROWTH_FACTOR: u64 = 10;
@@ -257,7 +257,7 @@ pub const MEMORY_ENTRY_GROWTH_FACTOR: u64 = 10;
 pub const MEMORY_PEAK_INTERVAL: Duration = Duration::from_millis(500);
 /// A process clears the alarm for its memory when this fraction of the limit is free again.
 pub const MEMORY_ALARM_CALM_DIVISOR: u64 = 16;
-/// It must have stayed free for this long.
+/// That memory must have stayed free for this long before the alarm is cleared.
 pub const MEMORY_ALARM_CALM_TIME: Duration = Duration::from_secs(5);
 /// Bytes admitted and applied between two measurements of the resident memory.
 pub const MEMORY_SAMPLE_BYTES: u64 = 2 * 1024 * 1024;
@@ -270,26 +270,28 @@ pub const HASH_STEP_RECORDS: usize = 500;
 pub const HASH_RECORD_BYTES: usize = 2048;
 /// A smaller value is never a patch or a base: the search would cost more than it saves.
 pub const PATCHED_VALUE_BYTES_MIN: usize = 320;
-/// Nor is a larger one, whose search would hold up the shard. The patch format has this limit too.
+/// A larger value is never a patch or a base either, because the search would hold up the shard.
+/// The patch format has this limit too.
 pub const PATCHED_VALUE_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// A value is stored or logged whole if its patch exceeds this part of it.
 pub const PATCH_SIZE_DIVISOR: usize = 4;
-/// Without sharing, patches are made whole until the store has this part of its memory. The rest
-/// of a full store comes on top, and must still fit in the process.
+/// With sharing off, received patches are stored whole until the store has 1/n of its memory. The
+/// rest of a full store comes on top, and must still fit in the process.
 pub const WHOLE_PATCHES_DIVISOR: u64 = 8;
-/// A key may leave its base if its patches exceed this part of the value.
+/// A key may get a base of its own if its patches exceed 1/n of the value.
 pub const DRIFT_DIVISOR: usize = 16;
-/// Replaying a patch in the log takes as long as replaying this part of its value in the log.
+/// Replaying a logged patch takes as long as replaying 1/n of its value would if logged whole.
 pub const PATCH_REPLAY_DIVISOR: u64 = 16;
 /// A put looks for a base among one key on each side for this many bytes of its value.
 pub const NEIGHBOUR_VALUE_BYTES: usize = 1024;
-/// It looks no further than this many keys.
+/// A put looks for a base among at most this many keys on each side.
 pub const NEIGHBOURS_PER_SIDE_MAX: usize = 8;
-/// Of their bases, it searches this many for a patch.
+/// Of the bases of those neighbours, a put tries at most this many.
 pub const NEIGHBOUR_BASES_TRIED_MAX: usize = 2;
-/// A rebase is due when similar values of this part of the stored size have come or gone.
+/// A rebase (a search for better bases) is due when similar values of 1/n of the stored size have
+/// come or gone.
 pub const REBASE_DUE_DIVISOR: u64 = 8;
-/// It is not due for less than this.
+/// A rebase is not due until at least this many bytes have come or gone.
 pub const REBASE_DUE_BYTES_MIN: u64 = 64 * 1024;
 /// Records that a rebase visits between two looks at the clock.
 pub const REBASE_WALK_RECORDS: usize = if cfg!(test) { 4 } else { 64 };
@@ -304,29 +306,29 @@ pub const REBASE_TRIAL_BYTES_MAX: usize = 1024 * 1024;
 /// A rebase makes patches of up to this part of a value. Two patches of one base can differ by the
 /// size of both, and a restore may not have that base.
 pub const REBASE_PATCH_DIVISOR: usize = PATCH_SIZE_DIVISOR / 2;
-/// A rewrite fragments the heap, so it must save this part of the memory that it frees.
+/// A rewrite of patches fragments the heap, so it must save 1/n of the memory that it frees.
 pub const REBASE_GAIN_DIVISOR: usize = 4;
-/// At most this many values vote on a new base.
+/// At most this many values are blended into a new base.
 pub const REBASE_BLEND_VALUES_MAX: usize = 16;
-/// They have at most this size together, because the vote is one step.
+/// The blended values have at most this size together, because blending is a single step.
 pub const REBASE_BLEND_BYTES_MAX: usize = 512 * 1024;
-/// Values vote only if they take more than this part of their size.
+/// A value is blended only if its patch takes more than 1/n of its size.
 pub const REBASE_BLEND_DIVISOR: usize = 8;
 /// A defragmentation may let the store grow until this part of the memory or the disk is used.
 pub const DEFRAGMENT_FULLNESS_PERCENT_MAX: u64 = 75;
-/// Beyond that, it may use this part of the room that is left.
+/// However full the member is, a defragmentation may use 1/n of the room that is left.
 pub const DEFRAGMENT_SLACK_DIVISOR: u64 = 8;
-/// A store that is full already may grow by this part of its size.
+/// Defragmenting a store that is already full may grow it by 1/n of its size.
 pub const DEFRAGMENT_FULL_SLACK_DIVISOR: u64 = 256;
 /// How often a replica looks whether a rebase is due.
 pub const REBASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A background rebase rests this many times as long as it works.
 pub const REBASE_REST_RATIO: u32 = 50;
-/// Each byte that it saves shortens the rest by this many nanoseconds.
+/// Each byte that a rebase saves shortens its rest by this many nanoseconds.
 pub const REBASE_SAVED_BYTE_NS: u64 = 250;
-/// It does not rest if the memory has no room for this part of the store.
+/// A rebase does not rest if the memory has no room for another 1/n of the store.
 pub const REBASE_HURRY_DIVISOR: u64 = 4;
-/// Shorter rests are added up.
+/// The shortest rest of a rebase. Shorter rests are added up.
 pub const REBASE_REST_MIN: Duration = Duration::from_millis(20);
 /// A larger value is not relocated, because it has pages of its own. Source: mimalloc.
 pub const RELOCATED_BYTES_MAX: usize = 512 * 1024;
@@ -335,10 +337,10 @@ pub const RELOCATED_BYTES_MAX: usize = 512 * 1024;
 pub const SHARED_VALUE_BYTES_MIN: usize = 4096;
 /// The number of past compactions whose hash `HashKV` can still return, as in etcd.
 pub const COMPACTION_HASHES_KEPT: usize = 10;
-/// The most records that a compaction hashes again because it has removed one beside them. A large
-/// value counts as several.
+/// The most records that share one stored checksum, all of which a compaction hashes again if it
+/// removes one. A large value counts as several.
 pub const SURVIVOR_RUN_STEPS_MAX: u16 = if cfg!(test) { 3 } else { 32 };
-/// The most runs of such records whose checksums are combined into one.
+/// The most of those checksums that are combined into one stored checksum of a page.
 pub const SURVIVOR_PAGE_RUNS_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// Maximum compactions queued for history removal. A further one is merged into the last.
 pub const COMPACTIONS_WAITING_MAX: usize = 16;
@@ -353,7 +355,7 @@ pub const ALARMS_MAX: usize = 1024;
 /// Maximum batches in a watch group's ring buffer. A watcher that is further behind reads the
 /// revision log.
 pub const WATCH_RING_BATCHES_MAX: usize = 1024;
-/// The keys below a limited prefix that are counted between two yields.
+/// The keys that are counted between two yields, when a prefix gets a limit on its keys or size.
 pub const TALLY_KEYS_PER_STEP: usize = 2000;
 /// Unread batches that a ring buffer may keep even above its byte quota, so that a compaction does
 /// not cancel a watcher that is only this far behind. Source: the response buffer of an etcd watch
@@ -384,19 +386,19 @@ pub const WATCH_RANGES_UNSORTED_MIN: usize = 32;
 pub const WATCH_HISTORY_EVENTS_MAX: usize = 1000;
 /// A catch-up step ends at the next revision boundary after scanning this many events.
 pub const WATCH_HISTORY_SCAN_MAX: usize = 2000;
-/// A run of this many changes without an event for a group is remembered as a gap.
+/// This many changes in a row without an event for a watch group are remembered, and then skipped.
 pub const WATCH_GAP_CHANGES_MIN: usize = if cfg!(test) { 2 } else { 32 };
-/// Most gaps that a hub remembers, at about 40 bytes each. It then forgets them all.
+/// Most such gaps that are remembered, at about 40 bytes each. At the limit all are forgotten.
 pub const WATCH_GAPS_MAX: usize = 16 * 1024;
 /// The batch of a large revision grows in blocks of this size, so that it is never copied whole.
 pub const WATCH_BLOCK_BYTES: usize = 60 * 1024;
 /// The work of one step of publishing, about 0.5 ms; `watch/publish.rs` has the units.
 pub const PUBLISH_STEP_WORK: usize = 10_000;
-/// A step does that work once more for each this many unpublished revisions.
+/// A step of publishing does that work once more for each this many unpublished revisions.
 pub const PUBLISH_BACKLOG_PER_STEP: usize = 4096;
-/// The limit of that multiple.
+/// The most multiples of `PUBLISH_STEP_WORK` in one step.
 pub const PUBLISH_STEPS_MAX: usize = 8;
-/// A hub that is this far behind stops matching, and its watchers read history.
+/// If publishing is this far behind, it stops matching events, and watchers read the revision log.
 pub const PUBLISH_LAG_MAX: Duration = Duration::from_secs(30);
 /// How long revisions that were published late stay pinned, for their watchers to pull them.
 pub const PUBLISH_PIN_GRACE: Duration = Duration::from_millis(100);
@@ -405,15 +407,15 @@ pub const PUBLISH_PIN_GRACE: Duration = Duration::from_millis(100);
 
 /// Maximum WAL batches in flight. Further entries accumulate until one completes (group commit).
 pub const WAL_BATCHES_IN_FLIGHT_MAX: usize = 4;
-/// The WAL writes whose median latency makes one decision about the number in flight.
+/// The WAL writes in one window, whose median latency decides how many writes may be in flight.
 pub const WAL_DEPTH_WINDOW_WRITES: usize = 16;
-/// Concurrent writes only queue if they take more than this percentage of a lone write's time.
+/// Concurrent writes count as queued in the device above this percentage of a lone write's time.
 pub const WAL_QUEUED_PERCENT: u32 = 250;
-/// They must also take longer than this. Shorter delays may be the shard's own.
+/// To count as queued, writes must also take longer than this. Shorter delays may be the shard's.
 pub const WAL_QUEUED_LATENCY_MIN: Duration = Duration::from_millis(3);
 /// The most windows with one write in flight before the full depth is tried again.
 pub const WAL_DEPTH_HOLD_WINDOWS_MAX: u32 = 128;
-/// At full depth, the latency of a lone write is assumed to fall by this fraction in each window.
+/// With all writes allowed in flight, a lone write's assumed latency falls by 1/n in each window.
 pub const WAL_DEPTH_FADE_DIVISOR: u32 = 256;
 /// Maximum bytes of records in one batch. A larger record gets a batch of its own.
 pub const WAL_BATCH_BYTES_MAX: usize = 1024 * 1024;
@@ -442,12 +444,12 @@ pub const WAL_ZERO_WRITE_BYTES: usize = 128 * 1024;
 pub const WAL_ZERO_PAUSE: Duration = Duration::from_micros(750);
 /// Zeros between two syncs. Without FUA, every durable WAL write also flushes the unsynced ones.
 pub const WAL_ZERO_SYNC_BYTES: u64 = 2 * 1024 * 1024;
-/// A nearly full disk makes a checkpoint due early, but only once the WAL has this fraction of its
-/// size.
+/// A nearly full disk makes a checkpoint due early, but only once the WAL has grown by 1/n of the
+/// checkpoint's size.
 pub const WAL_EARLY_CHECKPOINT_DIVISOR: u64 = 8;
 /// How long writes wait for a shortage of disk space to end before they are refused.
 pub const SPACE_WAIT_MAX: Duration = Duration::from_secs(2);
-/// With this multiple of its need free, a keyspace's own files hardly change its disk's fullness.
+/// With this multiple of its need free, a keyspace does not measure its files to judge fullness.
 pub const DISK_ROOMY_FACTOR: u64 = 20;
 /// Maximum segments of one WAL. The segment list must fit in a manifest slot.
 pub const WAL_SEGMENTS_MAX: usize = 240;
@@ -456,10 +458,10 @@ pub const WAL_SEGMENTS_MAX: usize = 240;
 pub const WAL_TAIL_RESERVE_BYTES: u64 = 64 * 1024;
 /// A full disk still has space for the tombstones of this many keys.
 pub const DISK_TOMBSTONES_MAX: u64 = if cfg!(test) { 500 } else { 100_000 };
-/// Each counts with at most this much of its key. With more, a disk of the size that the manual
-/// gives would be too small for a store of long keys.
+/// Each of those tombstones counts with at most this much of its key. With more, a disk of the size
+/// that the manual gives would be too small for a store of long keys.
 pub const DISK_TOMBSTONE_KEY_BYTES_MAX: u64 = 64;
-/// The keys and values that a delete must remove to free more than its block in the WAL takes.
+/// A delete must remove this many bytes of keys and values to free more than its WAL write takes.
 pub const DELETE_WORTHWHILE_BYTES: usize = 8 * 1024;
 /// Preallocated segments: the next one, and a reserve for commands that free space.
 pub const WAL_SEGMENTS_SPARE: usize = 2;
@@ -506,10 +508,10 @@ pub const WAL_READ_PAUSE: Duration = Duration::from_millis(250);
 pub const WAL_LOCK_WAIT_MS: u64 = 10_000;
 /// The pause between two attempts to take the WAL's lock.
 pub const WAL_LOCK_RETRY_MS: u64 = 50;
-/// The revision ceiling is raised in blocks of this many revisions.
+/// The durable upper bound on the revisions given out is raised in blocks of this many.
 pub const REVISIONS_RESERVED_BLOCK: i64 = 1 << 20;
-/// How far a fence advances the revision if the ceiling is lost. It exceeds the number of entries
-/// that all segments of a WAL can hold.
+/// How far the revision jumps after a loss of writes if that upper bound is lost too. It exceeds
+/// the number of entries that all segments of a WAL can hold.
 pub const REVISIONS_UNKNOWN_MAX: i64 = 1 << 32;
 /// Entries kept below a checkpoint so that slow followers can catch up.
 pub const WAL_CATCH_UP_ENTRIES: u64 = 5_000;
@@ -543,7 +545,7 @@ const _: () =
 pub const CHECKPOINT_CHUNK_BYTES_MAX: usize = 1024 * 1024;
 /// The size of one read of a checkpoint file.
 pub const CHECKPOINT_READ_BYTES: usize = 512 * 1024;
-/// Those reads in flight. With only one, the device idles for the latency of each.
+/// Reads of a checkpoint file in flight. With only one, the device idles for the latency of each.
 pub const CHECKPOINT_READS_AHEAD: usize = 3;
 /// Reads of a checkpoint file that a worker thread verifies ahead of the shard, which imports them.
 pub const CHECKPOINT_CHUNKS_AHEAD: usize = 4;
@@ -558,9 +560,9 @@ pub const EXPORTS_MAX: usize = 32;
 pub const EXPORT_STALL_MAX: Duration = Duration::from_secs(300);
 /// History removal waits for an export for `EXPORT_STALL_MAX` plus one second per this many bytes.
 pub const EXPORT_BYTES_PER_S_MIN: u64 = 1024 * 1024;
-/// A reader whose client takes nothing for this long is the first to give way to writers.
+/// A read whose client takes nothing for this long is the first to fail if writers need its space.
 pub const PIN_STALL_TIME: Duration = Duration::from_secs(3);
-/// No pin expires early for less than this fraction of the quota or the memory.
+/// Reads are not failed early for writers unless that frees 1/n of the quota or the memory.
 pub const PIN_HELD_DIVISOR: u64 = 64;
 /// Maximum steps of an export in one time slice.
 pub const EXPORT_STEPS_PER_SLICE_MAX: usize = 8;
@@ -581,7 +583,7 @@ pub const ETCD_LOG_READ_BYTES: usize = 256 * 1024;
 pub const ETCD_LOG_UNCOMMITTED_BYTES_MAX: usize = 1024 * 1024 * 1024;
 /// The snapshot records of etcd's WAL that are remembered. etcd keeps the files of five.
 pub const ETCD_SNAPSHOTS_KEPT: usize = 16;
-/// The terms that an undone conversion skips, for elections that the member has no record of.
+/// The terms that etcd skips after a conversion is undone, for elections that it has no record of.
 pub const ETCD_TERM_MARGIN: u64 = 1000;
 /// Maximum size of etcd's `.snap` file. It has 8 KiB, and whatever was stored through the v2 API.
 pub const ETCD_SNAP_BYTES_MAX: usize = 256 * 1024 * 1024;
@@ -589,15 +591,15 @@ pub const ETCD_SNAP_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const ETCD_NAME_BYTES_MAX: usize = 32 * 1024;
 /// Maximum size of a snapshot from etcd. etcd advises at most 8 GiB.
 pub const ETCD_SNAPSHOT_BYTES_MAX: u64 = 64 * 1024 * 1024 * 1024;
-/// The unusable snapshots from etcd after which a member pauses.
+/// After this many unusable snapshots from etcd, a member pauses before it accepts another.
 pub const ETCD_SNAPSHOT_ATTEMPTS_MAX: u32 = 3;
-/// The pause before each further one.
+/// The pause before each further snapshot from etcd.
 pub const ETCD_SNAPSHOT_PAUSE: Duration = Duration::from_secs(300);
 /// The pause after a snapshot that did not fit in memory.
 pub const ETCD_SNAPSHOT_TOO_LARGE_PAUSE: Duration = Duration::from_secs(3600);
-/// The pause after any failure, while the cluster has no quorum without the member.
+/// The pause after any failed snapshot, while the cluster has no quorum without this member.
 pub const ETCD_SNAPSHOT_NEEDED_PAUSE: Duration = Duration::from_secs(10);
-/// For how long that quorum must have been missing.
+/// How long the cluster must have lacked a quorum without this member before the pause ends.
 pub const ETCD_SNAPSHOT_NEEDED_WAIT: Duration = Duration::from_millis(2500);
 /// Maximum size of any other request or response of etcd, except for Raft's messages.
 pub const ETCD_BODY_BYTES_MAX: usize = 64 * 1024 * 1024;
@@ -617,26 +619,26 @@ pub const ETCD_IDLE_MAX: Duration = Duration::from_secs(120);
 pub const ETCD_REUSE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The size of a store that etcd hashes in a few milliseconds. A larger one counts as large.
 pub const ETCD_HASH_FREE_BYTES: u64 = 1024 * 1024;
-/// The pause between two comparisons with a peer that cost it nothing.
+/// The pause between two hash comparisons with a peer, if they cost that peer next to nothing.
 pub const ETCD_HASH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a large store may go without any comparison before a peer is asked for a fresh hash.
 pub const ETCD_HASH_LARGE_INTERVAL: Duration = Duration::from_secs(3600);
 /// The pause between two fresh hashes of one peer, which grows with the store from this.
 pub const ETCD_HASH_RETRY_MIN: Duration = Duration::from_millis(250);
-/// The longest such pause.
+/// The longest pause between two fresh hashes of one peer.
 pub const ETCD_HASH_RETRY_MAX: Duration = Duration::from_secs(600);
-/// How often a comparison is tried in a row.
+/// How often a comparison of hashes with a peer is tried in a row.
 pub const ETCD_HASH_ATTEMPTS_MAX: usize = 5;
-/// How long a member that has caught up waits for its first comparison before it serves.
+/// How long a member that has caught up waits for its first hash comparison before it serves.
 pub const ETCD_HASH_GATE_TIME_MAX: Duration = Duration::from_secs(10);
-/// How long a peer may stay at one lower revision before that counts as a difference.
+/// How long a peer may stay at the same lower revision before its data counts as different.
 pub const ETCD_BEHIND_TIME_MAX: Duration = Duration::from_secs(15);
 /// The work that a member may propose ahead of etcd's apply. An entry is one step, and so is each
 /// of its operations. etcd refuses its own clients while it is 5 000 entries behind.
 pub const ETCD_APPLY_WINDOW_STEPS: usize = 4096;
 /// The bytes of an entry that count as one more step.
 pub const ETCD_APPLY_STEP_BYTES: usize = 4096;
-/// How long that window waits for etcd's members to catch up.
+/// How long proposals wait for etcd's members to catch up when that limit on work is reached.
 pub const ETCD_APPLY_WAIT_MAX: Duration = Duration::from_millis(500);
 /// etcd stores a lease's remaining time this often, so a shorter lease has no such checkpoint.
 pub const ETCD_LEASE_CHECKPOINT_S: i64 = 300;
@@ -675,8 +677,8 @@ pub const PEER_SHARED_BYTES_MIN: usize = 4096;
 pub const PEER_HANDSHAKES_MAX: usize = 128;
 /// The time allowed for connecting and for the handshake. A long election timeout raises it.
 pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A connection that is silent for this long is replaced, which deposes no leader. With a longer
-/// election timeout, that mends a dead path in time. Source: etcd's `--raft-read-timeout`.
+/// A connection that is silent for this long is replaced, which deposes no leader. A longer
+/// election timeout thus outlasts a dead connection. Source: etcd's `--raft-read-timeout`.
 pub const PEER_SILENCE_MAX: Duration = Duration::from_secs(5);
 /// The longest interval between two status frames, which also keep a connection alive.
 pub const PEER_STATUS_INTERVAL: Duration = Duration::from_millis(500);
@@ -705,11 +707,13 @@ pub const PEER_HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a new sole voter that other hosts can reach waits for a cluster that counts it as a
 /// member. That covers a lost SYN and the longest pause between two dials.
 pub const FOUNDING_WAIT: Duration = Duration::from_secs(2);
-/// A peer of another history counts as a conflict for this long after the last contact.
+/// A peer whose log has another beginning counts as a conflict this long after the last contact.
 pub const CONFLICT_TIME: Duration = Duration::from_secs(10);
-/// Election timeouts that a diverged member waits for the fence that would explain it.
+/// Election timeouts that a member whose committed entries the leader lacks waits before it stops.
+/// A fence that would explain the loss may still arrive.
 pub const DIVERGENCE_WAIT_ELECTIONS: u32 = 10;
-/// The terms whose stamps the state keeps. A fork from before them shows only in Raft's own checks.
+/// The terms for which the state keeps the leader's random stamp. If two copies of a cluster
+/// diverged earlier, only Raft's own checks notice.
 pub const STAMPS_KEPT: usize = 256;
 /// How often a member with peers records its applied entry outside its WAL, if that has moved.
 pub const REACHED_INTERVAL: Duration = Duration::from_secs(10);
@@ -722,8 +726,8 @@ pub const BOOTSTRAP_RETRY: Duration = Duration::from_millis(200);
 /// For how many election timeouts a stall or a shortage of space counts against a member as the
 /// next leader. Equally poor disks would otherwise pass leadership round.
 pub const DISK_MEMORY_TIMEOUTS: u32 = 30;
-/// A stall that has ended keeps a sick leader from yielding to that member for only this many
-/// election timeouts.
+/// A leader whose disk has stalled for this many election timeouts also hands over to a member
+/// whose own disk has stalled recently, but works again.
 pub const DISK_RECOVERY_TIMEOUTS: u32 = 2;
 /// After a hand-over for lack of space has failed, the leader takes writes for this many election
 /// timeouts before it tries again.
@@ -734,7 +738,7 @@ pub const SNAPSHOT_FULL_DISK_PAUSE: Duration = Duration::from_secs(20);
 pub const LEASE_QUORUM_TICKS: u64 = 3;
 /// A typical round trip or WAL write is the median of this many.
 pub const LATENCY_SAMPLES: usize = 5;
-/// A smaller difference between such times counts as none.
+/// A smaller difference between round trips or WAL write times counts as none.
 pub const LATENCY_NOISE: Duration = Duration::from_micros(200);
 /// The steps whose messages may wait for the disk. Later messages are dropped; Raft repeats them.
 pub const DEFERRED_STEPS_MAX: usize = 4096;
@@ -742,13 +746,13 @@ pub const DEFERRED_STEPS_MAX: usize = 4096;
 pub const LEADERLESS_WARNING_TIMEOUTS: u32 = 5;
 /// After the leader's link has closed, this many dials must be refused before it counts as lost.
 pub const FAILOVER_DIALS: usize = 3;
-/// The pause between two of them.
+/// The pause between two of the `FAILOVER_DIALS`.
 pub const FAILOVER_DIAL_PAUSE: Duration = Duration::from_millis(5);
 /// When the leader is lost, the followers campaign this far apart, by rank.
 pub const FAILOVER_STAGGER: Duration = Duration::from_millis(15);
-/// How often they retry while no election has begun.
+/// How often the followers of a lost leader campaign again while no election has begun.
 pub const FAILOVER_RETRY: Duration = Duration::from_millis(50);
-/// How long they leave an election that has begun to finish.
+/// How long those followers give an election that has begun to finish.
 pub const FAILOVER_ELECTION_TIME: Duration = Duration::from_millis(250);
 /// How long a removed member stays, so that its peers learn of the removal.
 pub const REMOVAL_LINGER: Duration = Duration::from_millis(500);
@@ -756,10 +760,10 @@ pub const REMOVAL_LINGER: Duration = Duration::from_millis(500);
 pub const KEYSPACE_RECORDS_MAX: usize = 128;
 /// A keyspace's record is updated whenever its revision has advanced by this much.
 pub const KEYSPACE_RECORD_REVISIONS: i64 = 1 << 30;
-/// How far above its recorded revision a lost keyspace starts again. It leaves room for fences that
-/// were not recorded before the loss.
+/// How far above its recorded revision a lost keyspace starts again. It leaves room for jumps of
+/// the revision (fences) that were not recorded before the loss.
 pub const KEYSPACE_FENCE_REVISIONS: i64 = 4 * REVISIONS_UNKNOWN_MAX;
-/// How often a start or a membership change looks at the notes of the other keyspaces.
+/// How often a start or a membership change that waits for the other keyspaces checks on them.
 pub const KEYSPACE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a member checks that its directories still exist.
 pub const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -776,11 +780,11 @@ pub const SNAPSHOT_BYTES_PER_S_MIN: u64 = 1024 * 1024;
 pub const SNAPSHOT_WRITE_BYTES: usize = 512 * 1024;
 /// How long a member takes no snapshot after one that did not fit in its memory.
 pub const SNAPSHOT_NO_MEMORY_PAUSE: Duration = Duration::from_secs(30);
-/// A busy process keeps freed memory only while it takes less than this fraction of its limit.
+/// A busy process keeps freed memory for reuse only while it takes less than 1/n of its limit.
 pub const MEMORY_KEPT_DIVISOR: u64 = 4;
 /// How long freed memory may take to leave the process.
 pub const MEMORY_RETURN_TIME: Duration = Duration::from_secs(2);
-/// In memory mode, the election timeouts that an unloaded member gives its leader for a snapshot.
+/// In memory mode, the election timeouts to wait for a snapshot after freeing the keys for it.
 pub const UNLOADED_TIMEOUTS_MAX: u32 = 60;
 /// The pause after a snapshot transfer before another to the same member.
 pub const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);

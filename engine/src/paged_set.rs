@@ -64,7 +64,8 @@ impl<T: Ord + Clone> PagedSet<T> {
     pub fn insert(&mut self, item: T) -> bool {
         match self.search(&item) {
             Some((_, Ok(_))) => return false,
-            // Ascending items leave full pages.
+            // An item beyond a full last page starts a new page, so that ascending inserts leave
+            // full pages.
             None | Some((_, Err(PAGE_ITEMS_MAX))) => self.pages.push_back(Arc::new([item].into())),
             Some((at, Err(index))) => {
                 let page = Arc::make_mut(&mut self.pages[at]);

@@ -27,7 +27,8 @@ pub struct MemberId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u64);
 
-/// The random id of one history of a cluster.
+/// The random id of one *history* of a cluster: of its log since a founding, a restore or a
+/// `--force-new-cluster`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HistoryId(pub u64);
 

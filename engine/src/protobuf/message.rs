@@ -51,7 +51,7 @@ impl<'a> Message<'a> {
         }
     }
 
-    /// Every occurrence of such a field.
+    /// Every occurrence of a field of bytes, text or a message.
     pub fn all_bytes(self, number: u32) -> impl Iterator<Item = &'a [u8]> {
         self.all(number).filter_map(|field| match field {
             Field::Bytes(bytes) => Some(bytes),
