@@ -1,4 +1,5 @@
-//! etcd's database. The input is a bbolt file, whose first meta page gets a valid checksum.
+//! Fuzzes the reader of etcd's database. The input is a bbolt file, whose first meta page gets a
+//! valid checksum.
 //!
 //! No input may make the reader read more than twice its size. Whatever is imported must be a
 //! consistent state that a checkpoint can hold.

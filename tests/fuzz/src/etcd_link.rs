@@ -1,4 +1,5 @@
-//! Fuzzes a running member of a mixed cluster through its link to an etcd member.
+//! Fuzzes a running member of a cluster that is moving from etcd, through its connections to an
+//! etcd member.
 //!
 //! ```text
 //! input: | role (1) | step | step | …        step: | kind (1) | size (2) | data |
@@ -6,8 +7,9 @@
 //! data ─► HTTP ─► chunks ─► messages ─► Raft ─► WAL ─► translation ─► state
 //! ```
 //!
-//! The member leads with etcd as a learner, or follows. The kind of a step says how many of these
-//! layers are made valid around its data.
+//! By `role`, the member either leads with etcd as a learner, or follows etcd. The kind of a step
+//! says how many of these layers are built correctly around its data, so that the data reaches the
+//! deeper ones.
 //!
 //! - FL1 Any bytes are served or refused without a panic. An entry may stop the member.
 //! - FL2 The state stays valid.
@@ -35,16 +37,17 @@ use crate::etcd_log::requests;
 use crate::etcd_log::writer::{Proto, bytes, change, number};
 use crate::script::{Script, put_long_slice};
 
-/// The data is all that arrives on a connection.
+/// A kind of step: the data is all the bytes that arrive on a connection.
 const RAW: u8 = 0;
-/// It is a message that is posted.
+/// The data is a Raft message, sent in a valid POST.
 const MESSAGE: u8 = 1;
-/// It is the request or the membership change of an entry, which etcd proposes or commits.
+/// The data is the content of an entry that etcd proposes or commits: a request, or a membership
+/// change.
 const REQUEST: u8 = 2;
 const CHANGE: u8 = 3;
-/// It is the message of a snapshot whose file is valid.
+/// The data is the Raft message of a snapshot, which is sent with a valid file.
 const SNAPSHOT: u8 = 4;
-/// It is the response to this member's next request, or the body of the stream that it opens.
+/// The data is the response to this member's next request, or the body of the stream that it opens.
 const RESPONSE: u8 = 5;
 const STREAM: u8 = 6;
 const KINDS: u8 = 7;
@@ -63,10 +66,11 @@ const CHUNKED: &str = "Transfer-Encoding: chunked\r\n";
 #[derive(Clone, Default)]
 struct Responses(Rc<RefCell<VecDeque<Vec<u8>>>>);
 
-/// A connection that ends after what it has to read.
+/// A fake connection that reports EOF once `unread` has been read.
 struct Connection {
     unread: RefCell<Vec<u8>>,
-    /// Where its response comes from, until this member has written a request.
+    /// The queue from which the response is taken when this member writes its request; `None` after
+    /// that.
     responses: RefCell<Option<Responses>>,
 }
 
@@ -105,7 +109,8 @@ async fn play(io: &Io, leads: bool, steps: &[u8]) {
         let transport = Rc::new(Connection::new(None));
         network.accept_etcd(Incoming { transport, received, from: "etcd".into() });
     };
-    // The member takes no message until it has recorded that it has met etcd.
+    // The member ignores Raft messages until it has recorded that it has met etcd, so make contact
+    // first.
     send(post("/raft", &[]));
     io.sleep(STEP_TIME).await;
     for _ in 0..STEPS_MAX {
@@ -148,7 +153,8 @@ fn message(kind: u64, term: u64) -> Proto {
     number(1, kind).number(2, 1).number(3, 2).number(4, term)
 }
 
-/// A proposal to a leader, or else an append that commits the entry.
+/// A message from etcd that carries an entry with `data`: a proposal if this member leads, and
+/// otherwise an append that also commits the entry.
 fn with_entry(replica: &Replica, is_change: bool, data: &[u8]) -> Proto {
     let (status, entry) = (replica.status(), number(1, is_change.into()).bytes(4, data));
     if status.is_leader {
@@ -176,7 +182,8 @@ fn framed(message: &[u8]) -> Vec<u8> {
     [&(message.len() as u64).to_be_bytes(), message].concat()
 }
 
-/// A snapshot of the converted state. The target `bbolt` fuzzes its file.
+/// A request that sends a snapshot of the converted state with `message`. Its file is valid, since
+/// the target `bbolt` fuzzes that format.
 fn upload(message: &[u8]) -> Vec<u8> {
     let (state, mut bytes) = (converted(false), Vec::new());
     let mut file = DatabaseFile::new(&state, "3.7.0");

@@ -1,8 +1,9 @@
 //! Fuzzes the reader of etcd's WAL and `.snap` files, and the replay of the entries.
 //!
 //! The input is the database's consistent index and version, one byte each, and then records: a
-//! type, a little-endian `u16` length, and data. They get the right checksums, which no fuzzer
-//! could find. The types above etcd's own begin a segment, add raw bytes, or set the `.snap` file.
+//! type, a little-endian `u16` length, and data. The records are given the right checksums, which
+//! no fuzzer could find. Three extra types, numbered above etcd's own, begin a segment, add raw
+//! bytes, or set the `.snap` file.
 //!
 //! - FE1 Any directory is converted or refused without a panic.
 //! - FE2 The result is a valid state, and entries that a replica accepts and can apply.

@@ -6,8 +6,9 @@
 //! ```
 //!
 //! - FF1 Startup terminates without a panic, whatever the files contain.
-//! - FF2 After one injection the member has exactly its previous state, or refuses to start and
-//!   names the position. A crashed member may lose last writes that no watermark covered.
+//! - FF2 After one damage, the member has exactly its previous state, or refuses to start and names
+//!   the position. A crashed member may lose its last writes, if the WAL had not yet recorded them
+//!   as durable (its watermark).
 //! - FF3 After several injections, a member that starts has a consistent state.
 //! - FF4 Forged files, which have valid checksums, are refused with file, offset, expected and
 //!   found values. If they are accepted, the state is consistent, and the member handles a write
@@ -36,7 +37,8 @@ use crate::corrupt::fixture::{
 use crate::script::{Script, put_long_slice};
 use checksums::Layout;
 
-/// Short fixtures that cover each kind of ending. The last one runs in `Mode::NoFsync`.
+/// The seeds of short fixtures that cover each way in which a process ends. The last one runs in
+/// `Mode::NoFsync`.
 const FIXTURE_SEEDS: [u64; 7] = [3, 5, 8, 11, 12, 21, 2];
 const DAMAGES_MAX: usize = 8;
 /// The bit of the first byte that selects forgeries.
@@ -77,7 +79,8 @@ pub fn run(input: &[u8]) {
     let _ = open_and_observe(&mut world, machine, fixture.mode);
 }
 
-/// Checks FF4. Returns the startup error, if any.
+/// Starts a member on files that are forged, with valid checksums, and checks that it either works
+/// or refuses with a precise error (FF4). Returns the startup error, if any.
 fn forged(mut script: Script<'_>, fixture: &Fixture, layout: &Layout) -> Option<OpenError> {
     let mut files = fixture.files.clone();
     for _ in 0..DAMAGES_MAX {
@@ -123,7 +126,7 @@ fn damage(script: &mut Script<'_>, files: &Files) -> Injection {
     let block = at / 4096;
     let damage = match kind % 10 {
         0 => Damage::Flip { at, bit: script.byte() % 8 },
-        // Most significant fields are at the start of a block.
+        // Most of the fields that matter are at the start of a block.
         1 => {
             let at = block * 4096 + at % 160;
             Damage::Write { at, bytes: script.slice().to_vec() }
@@ -227,7 +230,8 @@ mod tests {
     }
 
     /// Valid checksums do not make a file trustworthy. A Raft membership change, a checkpoint with
-    /// other voters, a counter at its maximum or a fence below the current revision must not panic.
+    /// other voters, a counter at its maximum or a revision jump (fence) that goes backwards must
+    /// not cause a panic.
     #[test]
     fn forged_files_never_cause_a_panic() {
         let mut failed = vec![];

@@ -54,7 +54,7 @@ pub fn run(input: &[u8]) {
     }
 }
 
-/// Checks FK3.
+/// Checks that the fields survive an encode and decode round trip (FK3).
 fn check_round_trip(fields: &Fields) {
     let mut block = BytesMut::new();
     for (name, value) in fields {

@@ -89,7 +89,7 @@ struct Connection {
 struct Open {
     /// The client has ended the stream.
     ended: bool,
-    /// The server has ended the stream. Its last data may still wait for the window.
+    /// The server has ended the stream. Its last data may still wait for the flow-control window.
     responded: bool,
     unconsumed: usize,
 }
@@ -121,7 +121,8 @@ impl Connection {
         if self.http.ended_by().is_some() {
             self.open.clear();
         }
-        // Control frames cause under three bytes of output per input byte; a PING causes one.
+        // Control frames cause under three bytes of output per input byte; a PING causes one per
+        // byte.
         let control_bytes = 3 * self.client.sent_bytes() + 4096;
         let held = self.http.buffered_bytes();
         assert!(

@@ -72,7 +72,7 @@ fn txn(bytes: &Bytes) {
     }
 }
 
-/// Checks FM4.
+/// Checks that the bytes are rejected, or decode to a WAL command that survives a round trip (FM4).
 fn command(bytes: &Bytes) {
     let _must_not_panic = LogEntry::decode_valid(bytes.clone());
     if let Ok(command) = Command::decode(bytes.clone()) {

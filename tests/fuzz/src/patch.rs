@@ -1,14 +1,17 @@
-//! Fuzzes patches: their decoder, the matcher, and the chunks of a checkpoint that hold them.
+//! Fuzzes patches, which store a value as its differences from another value (the *base*): their
+//! decoder, the matcher that finds them, and the chunks of a checkpoint that hold them.
 //!
 //! ```text
 //! input: | which part (1) | where the base ends (1) | base … | the rest …
 //! ```
 //!
-//! - FP1 The rest, as a patch, is refused or makes a value of the size that it claims.
-//! - FP2 A patch that the matcher finds for the rest is valid, within its limit, and makes the
-//!   rest.
-//! - FP3 Base and rest together, as a chunk, are refused or load as a consistent store, also after
-//!   a rebase, with the same contents whether it shares values or not.
+//! - FP1 Read as a patch against the base, the rest of the input is refused, or builds a value of
+//!   the size that it claims.
+//! - FP2 Read as a value, the rest either gets no patch from the matcher, or a valid one that is
+//!   within the size limit and rebuilds that value.
+//! - FP3 Read as a checkpoint chunk, base and rest together are refused or load as a consistent
+//!   store. It stays consistent when its values move to other bases (a rebase), and has the same
+//!   contents whether or not it keeps values as patches.
 
 use ringbolt_engine::LeaseId;
 use ringbolt_engine::mvcc::{ExportCursor, ExportForm, Importer, Mvcc, rebase};
@@ -51,7 +54,7 @@ fn load(chunk: &[u8]) {
     assert_eq!(hashes[0], hashes[1], "FP3");
 }
 
-/// A valid input for each part.
+/// The seed corpus: a valid input for each of FP1 to FP3.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let base: Vec<u8> =
@@ -65,7 +68,8 @@ pub fn seeds() -> Vec<Vec<u8>> {
     }
     let chunk = mvcc.export(&mut ExportCursor::new(&mvcc, ExportForm::Patched), usize::MAX);
     let patch = Matcher::default().diff(&base, &value[..200], 100).expect("similar").to_vec();
-    // With 255 bytes in all, the second byte is the size of the base.
+    // The second input byte gives the base's size in 255ths of the data. With exactly 255 bytes of
+    // data, it is simply that size.
     let short = &base[..255 - patch.len()];
     vec![
         [&[0, u8::try_from(short.len()).expect("below 255")][..], short, &patch].concat(),
@@ -74,7 +78,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ]
 }
 
-/// The largest varints.
+/// The dictionary: the largest varints.
 #[must_use]
 pub fn words() -> Vec<Vec<u8>> {
     vec![vec![0x80, 0x80, 0x80, 0x02], vec![0xff, 0xff, 0xff, 0x7f]]

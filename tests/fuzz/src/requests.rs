@@ -10,9 +10,9 @@
 //! - FR2 The revision in response headers never decreases.
 //! - FR3 A watcher receives each event once, in revision order.
 //! - FR4 Internal invariants hold: subtree counts, leases and their keys, watchers.
-//! - FR5 A killed member reopens with every acknowledged write. A kill and restart cost as much as
-//!   a session, so most inputs use memory mode and no kill. A hash of the whole input decides,
-//!   because otherwise the fuzzer would favour inputs that kill.
+//! - FR5 A killed member reopens with every acknowledged write. A kill and restart take as long as
+//!   the requests themselves, so most inputs use memory mode and no kill. A hash of the whole input
+//!   decides which do, because otherwise the fuzzer would favour inputs that kill.
 
 pub mod client;
 pub mod samples;
@@ -116,7 +116,8 @@ pub fn run(input: &[u8]) {
         drop(member);
         let after = reopened(&mut world, server, mode);
         assert!(after.revision >= before.revision, "FR5: {before:?}, now {after:?}");
-        // A lease may have expired just before the kill without being observed.
+        // A lease may have expired just before the kill without being observed, so the states must
+        // be equal only if no lease was granted.
         assert!(leases_granted || before == after, "FR5: {before:?}, now {after:?}");
     }
 }

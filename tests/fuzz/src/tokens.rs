@@ -1,7 +1,8 @@
 //! Fuzzes the verification of tokens and of password hashes. The input is a token.
 //!
 //! - FT1 Only the JWT that was issued is accepted, and only as its user.
-//! - FT2 A simple token has one spelling: it ends with its index as the server writes it.
+//! - FT2 A simple token has only one accepted spelling: it must end with its index, exactly as the
+//!   server formats it.
 //! - FT3 A stored hash, which a client can supply, is rejected or compared without a panic.
 
 use std::sync::LazyLock;

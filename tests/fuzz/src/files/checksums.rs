@@ -1,5 +1,5 @@
-//! Recomputes checksums after a forgery, so that the fuzzer reaches the code behind the checksum
-//! checks. This models files written by another program or by a bug of ours.
+//! Recomputes checksums after the files were edited (forged), so that the fuzzer reaches the code
+//! behind the checksum checks. This models files written by another program or by a bug of ours.
 //!
 //! The WAL's checksum chain and a checkpoint's root hash are also stored where other records refer
 //! to them. Those references are updated too, unless they were themselves forged. The formats are
@@ -32,7 +32,7 @@ pub struct Batch {
 
 /// The positions and checksums in the undamaged files.
 pub struct Layout {
-    /// The batches in write order, including those of earlier segment generations.
+    /// The batches in write order, including those left over from earlier uses of a segment file.
     pub batches: Vec<Batch>,
     roots: HashMap<String, u64>,
     files: Files,

@@ -1,5 +1,5 @@
-//! Forgeries: writes other numbers, records and commands at meaningful positions of the files. The
-//! checksums are recomputed afterwards.
+//! Forgeries: writes other numbers, records and commands at meaningful positions of the files.
+//! Unlike with damage, the checksums are recomputed afterwards.
 //!
 //! ```text
 //! forgery: kind (1)
@@ -64,7 +64,8 @@ pub fn forge(script: &mut Script<'_>, layout: &Layout, files: &mut Files) {
             let at = 16 + 8 * (usize::from(script.byte()) % 16);
             let Some(manifest) = manifest(files) else { return };
             put_number(script, manifest, at);
-            // Do not copy the serial number, so that one slot stays the newer one.
+            // Copy the field to the second slot too, unless it is the serial number: one slot must
+            // stay the newer one.
             if at != 16 {
                 let value = read_u64(manifest, at).to_le_bytes();
                 put(manifest, BLOCK + at, &value);

@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
 use super::Ending;
 use crate::script::{Script, put_long_slice};
 
-/// The endings that the seed sessions cycle through.
+/// The combinations of durability mode and kill that the seed sessions cycle through.
 const ENDINGS: [(Mode, bool); 3] =
     [(Mode::Safe, true), (Mode::NoFsync, true), (Mode::Memory, false)];
 const KEYS: [&[u8]; 8] = [b"a", b"aa", b"ab", b"b", b"b\0", b"c", b"\xff", b""];

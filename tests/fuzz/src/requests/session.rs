@@ -18,8 +18,8 @@ use crate::script::Script;
 const STEPS_MAX: usize = 64;
 /// Virtual timeout of a call.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Virtual timeout of a call that raw bytes may have swallowed. The server times out the calls that
-/// it does receive sooner.
+/// Virtual timeout of a call after raw bytes were sent, which may have begun a frame that swallows
+/// the call. If the server does receive the call, its own timeout is shorter.
 const UNSURE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Total virtual time that one input may sleep.
 const SLEEP_MAX: Duration = Duration::from_secs(30);
@@ -144,7 +144,7 @@ impl Session {
         self.check_watch();
     }
 
-    /// Checks FR2.
+    /// Checks that the revision in response headers never decreases (FR2).
     fn check_revision(&mut self, path: &str, revision: i64) {
         if revision > 0 {
             assert!(revision >= self.revision, "FR2: {path}: {revision} after {}", self.revision);
@@ -181,7 +181,7 @@ impl Session {
         self.check_watch();
     }
 
-    /// Checks FR3.
+    /// Checks that each watcher has received each event once, in revision order (FR3).
     fn check_watch(&mut self) {
         let Some(received) = self.watch.and_then(|stream| self.client.responses.get_mut(&stream))
         else {
@@ -191,9 +191,10 @@ impl Session {
     }
 }
 
-/// A key has at most one event per revision, except in overlaps that etcd's duplicate-key check
-/// misses: a put that a later sibling deletes, and an open-ended deletion next to a put. A filter
-/// can then hide the event between two equal ones.
+/// Checks the order and uniqueness of the received events. A key has at most one event per
+/// revision, except in overlaps that etcd's duplicate-key check misses: a put that a later sibling
+/// deletes, and an open-ended deletion next to a put. A filter can then hide the event between two
+/// equal ones, so `any_filters` allows such a repeat.
 fn check_events(received: &mut Response, shown: &mut BTreeMap<i64, i64>, any_filters: bool) {
     while let Some(message) = received.message() {
         let response = WatchResponse::decode(message).expect("a response decodes");
