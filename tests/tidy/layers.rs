@@ -35,8 +35,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("bench/src/commands/", "workload report load compare snapshot soak"),
 ];
 
-/// Reports each import that points up, and each module that has no place in `LAYERS`.
-/// The items of a folder's own `mod.rs` count as its highest layer, except in a crate's root.
+/// Reports each import of a higher layer, and each module that has no place in `LAYERS`. The items
+/// of a folder's own `mod.rs` count as its highest layer, except in a crate's root.
 pub fn imports_point_down(source: &Source) -> Vec<String> {
     let mut out = Vec::new();
     let Some(own) = module_path(&source.path).filter(|_| !source.is_test()) else { return out };

@@ -1,4 +1,5 @@
-//! The number of a type's methods. Spreading one `impl` over more files splits nothing.
+//! Limits the number of a type's methods. They are counted across files, because spreading an
+//! `impl` over more files does not make the type smaller.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,8 @@ use crate::source::Source;
 
 const METHODS_MAX: usize = 80;
 
-/// The larger types, by the file that defines each. These numbers may only go down.
+/// The types that exceed the limit, by the file that defines each, with their own limits. These
+/// numbers may only go down.
 const OUTLIERS: &[(&str, &str, usize)] = &[
     ("engine/src/mvcc/store.rs", "Mvcc", 90),
     ("engine/src/peer/network.rs", "Network", 84),
@@ -41,7 +43,8 @@ pub fn few_per_type(sources: &[Source]) -> Vec<String> {
     }
     let mut counts = BTreeMap::<(&str, &str), usize>::new();
     for (path, name) in methods {
-        // Of several types with one name, the nearest is meant.
+        // If several types have this name, assume the one whose file is closest in the directory
+        // tree.
         let shared =
             |it: &&str| it.split('/').zip(path.split('/')).take_while(|(a, b)| a == b).count();
         let home = definitions.get(name).into_iter().flatten().copied().max_by_key(shared);
@@ -68,7 +71,7 @@ fn defined(line: &str) -> Option<&str> {
     (before.is_empty() || before.starts_with("pub")).then(|| type_name(rest))
 }
 
-/// The type of an `impl` that is of no trait.
+/// If `line` begins an inherent `impl` (not of a trait), returns the name of its type.
 fn implemented(line: &str) -> Option<&str> {
     let rest = line.strip_prefix("impl").filter(|rest| !rest.contains(" for "))?;
     let is_balanced = |text: &str| {

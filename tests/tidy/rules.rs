@@ -74,7 +74,8 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The files below `engine/src/replica` that may see `Replica`. Any other is a part.
+/// The files below `engine/src/replica` that may use the struct `Replica` (the *wiring*). Every
+/// other file there is a *part*, which keeps its own state and must not.
 const REPLICA_WIRING: &[&str] = &[
     "no_space.rs",
     "apply.rs",
@@ -156,7 +157,8 @@ pub fn module_arrows(source: &Source) -> Vec<String> {
     out
 }
 
-/// A part names neither `Replica` nor the two structs that hold most of it.
+/// Reports the files of the replica that are not in `REPLICA_WIRING`, but name `Replica` or the two
+/// structs that hold most of it (`Cluster` and `Core`).
 pub fn replica_parts(source: &Source) -> Vec<String> {
     let Some(path) = source.path.strip_prefix("engine/src/replica/") else { return Vec::new() };
     if source.is_test() || REPLICA_WIRING.iter().any(|wiring| path.starts_with(wiring)) {
@@ -207,8 +209,8 @@ pub fn is_function(line: &str) -> bool {
     words.next() == Some("fn")
 }
 
-/// Lines up to the closing brace in the column of the first line. The code is formatted, so that is
-/// where a function ends.
+/// The number of lines of the function that `lines` begin with. The code is formatted, so it ends
+/// at the closing brace in the column of its first line.
 fn function_length(lines: &[&str]) -> usize {
     let indent = lines[0].len() - lines[0].trim_start().len();
     for (index, line) in lines.iter().enumerate() {
@@ -222,7 +224,8 @@ fn function_length(lines: &[&str]) -> usize {
     lines.len()
 }
 
-/// A tuple pattern counts as one parameter per element.
+/// The number of parameters of the function that `lines` begin with. A tuple pattern counts as one
+/// parameter per element.
 fn parameter_count(lines: &[&str]) -> usize {
     let text: String = lines.iter().take(20).flat_map(|line| [line.trim(), " "]).collect();
     let Some(open) = text.find('(') else { return 0 };
@@ -352,8 +355,8 @@ pub fn unwraps(source: &Source) -> Vec<String> {
         .collect()
 }
 
-/// Clock, randomness, files, sockets and threads come from `engine/io` alone, and no map iterates
-/// in a random order.
+/// Reports nondeterminism in the engine and in `proto`. Clock, randomness, files, sockets and
+/// threads must come from `engine/io` alone, and no map may iterate in a random order.
 pub fn determinism(source: &Source) -> Vec<String> {
     let below = source.path.starts_with("engine/") || source.path.starts_with("proto/src");
     if !below || source.path.starts_with("engine/io/") || source.is_test() {

@@ -1,4 +1,5 @@
-//! The shell suites' library lets no failed check pass.
+//! Tests that the shell suites' library (`tests/suites/lib.sh`) fails the suite on every failed
+//! check, even in a subshell.
 
 use std::process::Command;
 

@@ -99,21 +99,24 @@ fn main() -> ExitCode {
     }
 }
 
-/// A run of one member for a bug. What is `None` is drawn from the seed, as `sim` does.
+/// The options of a single-member run that looks for `bug`. Those that are `None` are drawn from
+/// the seed, as in `sim`.
 fn member_options(bug: Planted, seed: u64, span: Duration) -> Options {
     if bug != Planted::WatermarkNotAdvanced {
         return Options { seed, span, modes: None, faults: None, pace: None };
     }
-    // Only the watermark distinguishes a hole left by a misdirected write from a torn tail. That
-    // fault is brief, so it needs many writes, and the refusal of another keyspace ends the run.
+    // Only the watermark (the WAL's record of what is durable) distinguishes a hole left by a
+    // misdirected write from a torn tail. That fault is brief, so the run needs many writes. It has
+    // one keyspace, because another keyspace's refusal to open would end the run.
     let faults = Some(FaultSet::parse("kill,misdirected").expect("names of faults"));
     Options { seed, span, modes: Some(vec![Mode::Safe]), faults, pace: Some(Pace::Dense) }
 }
 
-/// A cluster run for a bug. It is longer than a run of one member, since elections take seconds.
+/// The options of a cluster run that looks for `bug`. It is longer than a single-member run, since
+/// elections take seconds.
 fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options::Options {
     let mode = match bug {
-        // In the safe mode only a damaged member loses its log.
+        // This bug needs a member that loses its log. In safe mode, only damage does that.
         Planted::VoteWithLostLog => Some(Mode::NoFsync),
         Planted::HungLeaderStays => Some(Mode::Safe),
         _ => None,
@@ -143,8 +146,8 @@ fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options:
     }
 }
 
-/// A run with the accident that a bug needs. Each bug is there to prove one checker, so what the
-/// others find does not count.
+/// Runs the operator's accident that `bug` needs, and returns the failure, if any. Each bug is
+/// there to prove one checker, so with the bug planted, failures of other checkers do not count.
 fn operator_failure(bug: Planted, seed: u64, is_planted: bool) -> Option<String> {
     let (checker, accident) = match bug {
         Planted::DivergedMemberDeletes => ("last copy: ", Accident::WipeTwo),

@@ -33,7 +33,8 @@ const VARYING_FIELDS: [&str; 3] = ["Date: ", "Content-Length: ", "Transfer-Encod
 const UPGRADE: &str = "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
                        Sec-WebSocket-Key: AAECAwQFBgcICQoLDA0ODw==\r\n";
 
-/// Runs the step with these `words`. `saved` has the names, with their `$`, and values kept so far.
+/// Runs one `json` step, whose arguments are `words`. `saved` holds the values that earlier steps
+/// have kept, by `$NAME`.
 ///
 /// *Errors*: the connection broke, or a value to keep is missing.
 pub fn call(
@@ -153,7 +154,7 @@ fn websocket(
     count: usize,
 ) -> io::Result<Vec<Vec<u8>>> {
     let size = u8::try_from(body.len()).map_err(io::Error::other)?;
-    // A final text frame whose mask changes nothing.
+    // A final text frame with an all-zero mask, so the payload needs no masking.
     reader.get_mut().write_all(&[&[0x81, 0x80 | size, 0, 0, 0, 0], body.as_bytes()].concat())?;
     let message = |_| {
         let size = match bytes(reader, 2)?[..] {

@@ -152,7 +152,8 @@ fn status_line(line: &str) -> String {
         _ => (",", 0),
     };
     let mut columns: Vec<String> = line.split(separator).map(|c| c.trim().to_owned()).collect();
-    // Version, size or sizes; then term, index, applied index.
+    // The columns to hide: the version, one or more sizes, the term, the index and the applied
+    // index.
     let varying: &[usize] = match columns.len() - first {
         16.. => &[2, 4, 5, 6, 10, 11, 12],
         10.. => &[2, 3, 6, 7, 8],

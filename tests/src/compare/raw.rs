@@ -28,12 +28,12 @@ const RESPONSE_SECONDS: &str = "30";
 const CURL_STREAM_RESET: i32 = 92;
 /// curl's exit code on a timeout.
 const CURL_TIMEOUT: i32 = 28;
-/// Retries, and the pause between them, for a call that was reset without a response. On a busy
-/// machine curl can lose that race several times in a row.
+/// Retries, and the pause between them, for a call that was reset before curl had read its
+/// response. On a busy machine that can happen several times in a row.
 const RESET_RETRIES: u32 = 20;
 const RESET_PAUSE: Duration = Duration::from_millis(20);
-/// How often to poll until the server is leader and its storage version matches its own version.
-/// etcd sets the storage version a few seconds after startup.
+/// The maximum number of polls until the server is leader and its storage version matches its own
+/// version. etcd sets the storage version a few seconds after startup.
 const STATUS_RETRIES: usize = 600;
 
 /// Encodes the messages of one call, each with its gRPC prefix.

@@ -170,14 +170,15 @@ impl<'a> Runner<'a> {
     }
 
     fn start_call(&mut self, name: &str, method: &str, text: &str) -> Result<Outcome, String> {
-        // etcd removes the watcher of a finished call late, which would hide the new one.
+        // Wait first: etcd is late to remove the watcher of a finished call, and that would hide
+        // the rise of the watcher count below.
         std::thread::sleep(SETTLE);
         let before = watchers(self.server);
         let mut call =
             raw::Call::new(self.server, self.endpoint, name, (method, text), &self.metadata)?;
         let curl = call.start()?;
         poll_until(WATCH_MAX, || watchers(self.server) > before);
-        // A watcher of etcd that starts in the past catches up only every 100 ms.
+        // Wait again: in etcd, a watcher that starts in the past catches up only every 100 ms.
         std::thread::sleep(SETTLE);
         self.background_calls.insert(name.to_owned(), (call, curl));
         Ok(Outcome::default())

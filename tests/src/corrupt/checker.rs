@@ -30,11 +30,12 @@ pub enum Verdict {
     Refused,
     /// The member started with exactly its previous state.
     Intact,
-    /// The member had crashed, and started without its last writes, which no watermark covered.
+    /// The member had crashed, and started without its last writes, which the WAL had not yet
+    /// recorded as durable.
     TailTruncated,
 }
 
-/// A valid outcome of accepting the loss in a refused WAL.
+/// A valid outcome of `recover --accept-loss` on a WAL that startup has refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Repair {
     /// The member starts with a revision above all earlier ones. It keeps all keys if the damage
@@ -93,8 +94,8 @@ fn check_opened(
     Err(format!("wrong data: it was {:?}, startup recovered {observed:?}", fixture.observed))
 }
 
-/// The number of batches that recovery may drop as a torn tail: the first damaged batch that no
-/// watermark covers, and all later ones.
+/// The number of batches that recovery may drop as a torn tail: the first damaged batch that the
+/// WAL has not recorded as durable, and all later ones.
 fn droppable_batches(fixture: &Fixture, damaged: &Files) -> usize {
     let is_damaged = |(file, range): &(&str, std::ops::Range<usize>)| {
         let now = damaged.get(*file).and_then(|bytes| bytes.get(range.clone()));
@@ -218,7 +219,8 @@ pub fn check_accept_loss(fixture: &Fixture, injection: &Injection) -> Result<Rep
     }
 }
 
-/// Returns the revision and the number of keys that a dry run has announced, if it could.
+/// Runs `recover --accept-loss`, first as a dry run. Returns the revision and the number of keys
+/// that the dry run has announced, if it succeeded.
 fn accept(
     world: &mut World,
     machine: MachineId,

@@ -11,7 +11,8 @@ use super::layout::Region;
 const REQUIRED_KINDS: [Kind; 5] =
     [Kind::Flip, Kind::Zero, Kind::Swap, Kind::Truncate, Kind::Missing];
 
-/// The pairs that every run must cover: each required kind in each region that startup reads.
+/// The pairs of (file region, kind of damage) that every run must cover: each required kind in each
+/// region that startup reads.
 #[must_use]
 pub fn required() -> Vec<(Region, Kind)> {
     let all = Region::READ.into_iter().flat_map(|region| REQUIRED_KINDS.map(|kind| (region, kind)));

@@ -53,7 +53,7 @@ pub struct Observed {
     pub compacted: Revision,
     /// The hash of all stored history.
     pub hash: HashKv,
-    /// A hash of the live keys only, which a revision fence does not change.
+    /// A hash of the live keys only, which the revision jump after a loss does not change.
     pub live_hash: u64,
     /// Every lease as (id, TTL in seconds, number of keys).
     pub leases: Vec<(i64, i64, usize)>,
@@ -77,7 +77,8 @@ pub struct Fixture {
 
 /// One in this many fixtures runs in `Mode::NoFsync`.
 const NO_FSYNC_ONE_IN: u64 = 4;
-/// Maximum number of batches at the end of a WAL that no persisted watermark covers after a crash.
+/// Maximum number of batches at the end of a WAL that are not yet recorded as durable (by a
+/// persisted watermark) after a crash.
 pub const UNCONFIRMED_BATCHES_MAX: u64 = 4;
 
 /// The configuration of all fixtures: small segments and early checkpoints.

@@ -33,7 +33,7 @@ pub enum Region {
     BatchRecords,
     /// Zeros from the end of the records to the end of the block.
     BatchPadding,
-    /// Blocks after a segment's last batch: zeros, or batches of an earlier generation.
+    /// Blocks after a segment's last batch: zeros, or batches from an earlier use of the file.
     SegmentUnused,
     /// The header of a checkpoint.
     CheckpointHeader,
@@ -137,13 +137,13 @@ struct Batch {
     records_end: usize,
     sequence: u64,
     epoch: u64,
-    /// Identifies the segment's generation.
+    /// Identifies the segment's generation: each reuse of the file gets a new salt.
     salt: u64,
     /// All batches up to this sequence number were durable when this batch was formed.
     watermark: u64,
 }
 
-/// The batches of a segment in file order, followed by leftovers of earlier generations.
+/// The batches of a segment in file order, followed by leftovers from earlier uses of the file.
 fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch> {
     let mut at = 0;
     std::iter::from_fn(move || {
@@ -172,8 +172,8 @@ fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch> {
     })
 }
 
-/// The positions of the batches in `files` that no watermark covers once the files are `damaged`.
-/// Recovery may treat these batches as a torn tail.
+/// The positions of the batches in `files` that are not recorded as durable by any watermark that
+/// is still intact in `damaged`. Recovery may treat these batches as a torn tail.
 pub fn unconfirmed_batches<'a>(
     files: &'a Files,
     damaged: &'a Files,
@@ -194,8 +194,8 @@ pub fn unconfirmed_batches<'a>(
     let from_manifest =
         from_manifest.map(|slot| read_u64(&files["mark"], slot.start + MANIFEST_WATERMARK));
     let watermark = kept.map(|(_, batch)| batch.watermark).chain(from_manifest).max().unwrap_or(0);
-    // Batches that an earlier run wrote past a truncation have higher sequence numbers but a lower
-    // epoch.
+    // Only the newest epoch counts. Batches that an earlier process wrote past a truncation have
+    // higher sequence numbers, but a lower epoch.
     let epoch = all().map(|(_, batch)| batch.epoch).max().unwrap_or(0);
     let open = all().filter(move |(_, batch)| batch.epoch == epoch && batch.sequence > watermark);
     open.map(|(name, batch)| (name.as_str(), batch.range))
@@ -263,8 +263,8 @@ mod tests {
     use super::*;
     use crate::corrupt::fixture::{End, Fixture, UNCONFIRMED_BATCHES_MAX};
 
-    /// The first fixtures contain every region that startup reads. The watermark covers all
-    /// batches, except for the last few after a crash right behind a write.
+    /// The first fixtures together contain every region that startup reads. All their batches are
+    /// recorded as durable, except for the last few after a crash right after a write.
     #[test]
     fn fixtures_cover_every_region() {
         let mut found = BTreeSet::new();

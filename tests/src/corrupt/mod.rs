@@ -8,8 +8,9 @@
 //!     ─► or started: the state is exactly as before
 //! ```
 //!
-//! The model allows one exception. If a member crashed before a watermark covered its last batches,
-//! recovery may treat damage to them as a torn tail. Exactly their writes are then missing.
+//! There is one exception. If a member crashed before the WAL had recorded its last batches as
+//! durable (in its *watermark*), recovery may treat damage to them as a torn tail. Exactly their
+//! writes are then missing.
 
 pub mod checker;
 pub mod coverage;

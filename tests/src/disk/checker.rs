@@ -15,10 +15,11 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 /// the slowest disk.
 pub(super) const TAIL_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Whether the server must have set a revision fence at startup.
+/// Whether the server must have made a revision fence at startup: a jump of the revision that
+/// compacts all history, because writes may have been lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fence {
-    /// A fence is required, because a tail may be missing.
+    /// A fence is required, because the newest writes may be missing.
     Must,
     /// No fence is expected, and no data may be missing.
     MustNot,
@@ -124,7 +125,8 @@ fn changes(endpoints: &Endpoints, from: i64, to: i64) -> Result<(Vec<Change>, i6
 }
 
 impl Checker<'_> {
-    /// D2 and D4.
+    /// Checks a restart that may lose nothing: the history has no gap and every observed change
+    /// (D2), and only changes that clients sent (D4).
     fn check_lossless(&self, changes: &[Change], compacted: i64) -> Result<Findings, String> {
         if compacted > self.ledger.compacted() {
             let requested = self.ledger.compacted();
@@ -187,10 +189,13 @@ impl Checker<'_> {
         Err(format!("D2: {key} is {is:?}, the history makes it {of:?}"))
     }
 
-    /// D3 and D4.
+    /// Checks a restart that may have lost the newest writes: the keys must be the state at one
+    /// revision that includes everything due for a flush (D3), and hold only values that clients
+    /// sent (D4).
     fn check_lost_tail(&self, times: CutTimes) -> Result<Findings, String> {
         let CutTimes { flushed, cut } = times;
-        // A flush of the device does not cover what is still in the page cache.
+        // A flush of the device does not cover what is still in the page cache. So a change must
+        // have survived only if it was seen more than `TAIL_AGE_MAX` before the last flush began.
         let was_due = |seen: Instant| flushed.is_some_and(|at| seen + TAIL_AGE_MAX < at);
         let durable = self.observed.iter().filter(|observed| was_due(observed.at));
         let durable = durable.map(|observed| observed.change.revision).max().unwrap_or(0);
@@ -221,7 +226,8 @@ impl Checker<'_> {
         deletes.map(|change| change.revision).min()
     }
 
-    /// The last known revision and tag of each key, as of revision `end`.
+    /// The last known revision and tag (the unique id in each value) of each key, as of revision
+    /// `end`.
     fn latest_versions(&self, end: i64) -> BTreeMap<&str, (i64, Option<&str>)> {
         let mut versions: BTreeMap<&str, (i64, Option<&str>)> = BTreeMap::new();
         for (key, (revision, tag)) in &self.baseline.keys {

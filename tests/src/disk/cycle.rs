@@ -158,7 +158,7 @@ pub struct Cycler {
     fault: Option<Fault>,
     /// The first power cut since the last check.
     times: Option<CutTimes>,
-    /// No fault was injected in the cycle that ended with that cut.
+    /// Whether no disk fault was injected in the cycle that ended with the cut in `times`.
     was_healthy: bool,
 }
 
@@ -268,7 +268,8 @@ impl Cycler {
             sleep(Duration::from_micros(rng.below(120_000)));
             let before = self.fence;
             let cut = (end == End::CutAtStart).then(|| self.cut(false, rng));
-            // The cut may have come before the server recorded its new run on disk.
+            // The cut may have come before the server recorded its start on disk, so the next start
+            // may or may not jump the revision.
             let either = cut.is_some() && before != Fence::Must && self.plan.mode != "safe";
             self.fence = if either { Fence::May } else { before };
             server.kill(TIMEOUT)?;
@@ -329,6 +330,8 @@ impl Cycler {
                 let faults = [Fault::FlushOnce, Fault::FlushesForget, Fault::WalWriteOnce];
                 self.fault(pick(&faults, rng), server, rng)?;
                 // There is no reboot, but the file system may have shut down too, so remount it.
+                // Unless the mode is `safe`, that can lose writes, so the next start must jump the
+                // revision.
                 if self.plan.mode != "safe" {
                     (self.fence, self.was_healthy) = (Fence::Must, false);
                 }
@@ -353,7 +356,8 @@ impl Cycler {
         let time = if fault == Fault::FlushOnce { FLUSH_TIME } else { TIMEOUT };
         for left in (0..tries).rev() {
             self.mounts.disk.medium().set_fault(fault, rng.below(60));
-            // A server that is slow to exit after the previous fault never hits this one.
+            // Only the first attempt must fire. A server that is slow to exit after an earlier
+            // attempt never hits the later one.
             self.until_fault(fault, server).or_else(|error| match left + 1 == tries {
                 true => Err(error),
                 false => Ok(()),

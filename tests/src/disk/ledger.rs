@@ -1,4 +1,5 @@
-//! The ledger of all requests that clients sent and all changes that they observed.
+//! The ledger of all requests that clients sent and all changes that they observed. Each value
+//! starts with a unique *tag*, which identifies the put that wrote it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Mutex;
@@ -12,7 +13,8 @@ pub const PREFIX: &str = "cut/";
 /// Range end that covers the prefix.
 pub const PREFIX_END: &str = "cut0";
 
-/// The values of all tags that end with this have the same filler, so they can be patches.
+/// The values of all tags that end with this character have the same filler, so the server can
+/// store them as patches (differences from one another).
 pub const SIMILAR: char = '~';
 
 /// A put or deletion of one key.

@@ -224,8 +224,9 @@ impl Writer {
         (request, key, tag)
     }
 
-    /// Kubernetes' update, which the log and the store can hold as a patch. The key has a prefix
-    /// of its own, because the server seldom searches among values that share nothing.
+    /// Builds an update as Kubernetes makes it, which the log and the store can hold as a patch.
+    /// The key has a prefix of its own, because the server seldom looks for a similar value among
+    /// keys whose values have nothing in common.
     fn update(&mut self) -> (TxnRequest, Intent) {
         let key = format!("{PREFIX}updated/{}", self.id);
         let tag = format!("{}-{}{SIMILAR}", self.tag, self.number);
@@ -300,8 +301,8 @@ fn queue(client: &mut Connection, path: &str, request: &impl Message) -> u32 {
     client.call(&header_block(path), &request.encode_to_vec())
 }
 
-/// Sends what is queued, and reads once. Returns the responses, which count even if the connection
-/// has then failed, and whether any byte came within `POLL_INTERVAL`.
+/// Sends the queued requests, and reads once. Returns the responses, which count even if the
+/// connection then failed, and whether any byte arrived within `POLL_INTERVAL`.
 fn poll(client: &mut Connection) -> (Vec<Received>, Result<bool, String>) {
     client.set_read_timeout(POLL_INTERVAL).expect("the timeout is not zero");
     let _may_have_responded_and_closed = client.flush();

@@ -23,7 +23,8 @@ const WAL_MAGIC: &[u8] = b"RBWB";
 /// same of a superblock.
 const OTHER_MAGIC: [&[u8]; 2] = [b"RBMK", b"RBCP"];
 
-/// Number of newest WAL writes that a lying disk keeps pending after a flush.
+/// Number of newest WAL writes that stay pending after a flush, if the disk is set to lie about
+/// flushes (`set_lying`).
 const UNFLUSHED_WRITES: usize = 8;
 
 type Blocks = HashMap<u64, Arc<[u8; BLOCK_BYTES]>>;

@@ -7,9 +7,9 @@
 //!     └──────────────────────────── medium ◄── a FUSE file system of one file ◄─────┘
 //! ```
 //!
-//! The medium tracks unflushed writes, and a cut loses a seeded subset of them. The disk is then
-//! remounted (the file system replays its journal), the server restarts, and `checker` compares its
-//! data with the responses that clients received:
+//! The *medium* is an in-memory disk that tracks unflushed writes, and a power cut loses a seeded
+//! subset of them. The disk is then remounted (the file system replays its journal), the server
+//! restarts, and `checker` compares its data with the responses that clients received:
 //! - D1 Revisions never decrease, in any mode.
 //! - D2 In `safe`, and in `unsafe-no-fsync` after a kill without a cut, the history contains every
 //!   revision up to the last, every acknowledged change at its revision, and every event and value
@@ -24,11 +24,13 @@
 //!
 //! fuse-overlayfs or mergerfs can lie between the server and ext4.
 //!
-//! Some writes are Kubernetes' updates, so the WAL and the checkpoints hold patches.
+//! Some writes are updates in Kubernetes' style, so that the WAL and the checkpoints hold patches
+//! (values stored as differences).
 //!
 //! The server experiences a cut as a device that fails permanently, unless it was killed first.
 //!
-//! For measurements, `model` takes the place of the medium: it loses nothing, but is slow.
+//! For measurements, the disk in `model` takes the place of the medium: it loses nothing, but is as
+//! slow as a real device.
 
 pub mod checker;
 pub mod cycle;

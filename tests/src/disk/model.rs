@@ -1,4 +1,4 @@
-//! A disk in memory that replies as late as a cloud volume or an SD card would.
+//! An in-memory disk that replies with the latency of a cloud volume or an SD card.
 //!
 //! ```text
 //! request ─► waits for the device ─► starts ─► latency + transfer ─► reply
@@ -20,9 +20,10 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use super::fuse::Device;
 
-/// More replies than the kernel ever waits for.
+/// The capacity of the queue of delayed replies. It exceeds the number of requests that the kernel
+/// ever has outstanding.
 const PENDING_MAX: usize = 1024;
-/// A reply that is later than this distorts a measurement.
+/// A reply that is more than this behind its modelled time distorts a measurement.
 const LATENESS_MAX: Duration = Duration::from_micros(300);
 
 /// A kind of device.
@@ -104,7 +105,7 @@ impl ModelDisk {
         *lock(&self.timing) = model.map(|model| (model, Instant::now()));
     }
 
-    /// Describes how well the disk has kept the model's times.
+    /// Describes how far the replies were behind the model's times.
     #[must_use]
     pub fn lateness(&self) -> String {
         let Lateness { replies, over_max, total } = *lock(&self.lateness);
@@ -129,7 +130,7 @@ impl ModelDisk {
 }
 
 impl Device for ModelDisk {
-    // No handler waits, and a second thread could reorder requests.
+    // One thread is enough, since no handler waits, and a second could reorder requests.
     const THREADS: usize = 1;
 
     fn size(&self) -> u64 {

@@ -168,7 +168,7 @@ impl<D: Device> Mounts<D> {
                 command(&["mkdir", "-p"], &[&lower, &upper, &work])?;
                 vec![format!("-olowerdir={lower},upperdir={upper},workdir={work}")]
             }
-            // By default it creates no file on a disk with less than 4 GiB free.
+            // By default, mergerfs creates no file on a disk with less than 4 GiB free.
             Kind::Mergerfs => vec!["-ominfreespace=0".to_owned(), base],
         };
         let (name, log) = (self.kind.name(), self.directory.join("daemon.log"));
@@ -277,7 +277,8 @@ impl<D: Device> Drop for Mounts<D> {
             let _not_mounted = command(&["umount", "--lazy"], &[&text_of(path)]);
         }
         if let Some(mut daemon) = self.daemon.take() {
-            // It holds the disk's file system, which must be gone before the disk is.
+            // The FUSE daemon keeps the disk's file system busy, which must be gone before the disk
+            // is.
             let _ended_already = daemon.kill().and_then(|()| daemon.wait());
         }
     }
@@ -296,10 +297,10 @@ fn unmount_when_idle(path: &Path) -> Result<(), String> {
 
 /// Keeps the kernel from sending flushes to a loop device.
 ///
-/// The setting would outlast the attachment and endanger the data of the device's next user. So a
-/// helper holds the device, and restores the setting once this is dropped or this process is
-/// killed. After a kill the helper also is the last in the namespace, and thus the one to unmount:
-/// this process would wait for its own FUSE replies.
+/// The setting would outlast the loop device's attachment and endanger the data of its next user.
+/// So a helper process holds the device open, and restores the setting once this is dropped or this
+/// process is killed. After a kill, the helper is also the last process in the mount namespace, so
+/// its exit does the unmount. If this process did that, it would wait for its own FUSE replies.
 pub struct WriteThrough {
     helper: Child,
 }
@@ -323,7 +324,7 @@ impl WriteThrough {
 
 impl Drop for WriteThrough {
     fn drop(&mut self) {
-        // Waiting closes the helper's input.
+        // `wait` closes the helper's stdin, which tells it to restore the setting and exit.
         let _reported_on_stderr = self.helper.wait();
     }
 }
@@ -355,7 +356,8 @@ impl BootId {
     }
 }
 
-/// Hides from the processes in this namespace that a device was mounted anew.
+/// Keeps the processes in this namespace from noticing that a device was remounted, by hiding
+/// `/sys/fs`, from which the server learns that.
 ///
 /// # Errors
 /// The mount fails.

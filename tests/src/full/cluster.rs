@@ -27,9 +27,10 @@ pub(super) const PATIENCE: Duration = Duration::from_secs(60);
 pub(super) const PROBE_PREFIX: &str = "/probe/";
 pub(super) const PROBE_LEASE: i64 = 1;
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// A probe may need a second attempt, after a request timeout and an election.
+/// How long a probe (a background client) may go unserved. It may need a second attempt, after a
+/// request timeout and an election.
 const PROBE_TIME_MAX: Duration = Duration::from_secs(15);
-/// The memory limit of a run in which something else runs out.
+/// The memory limit of a run in which the quota or the disk runs out instead.
 const AMPLE_MEMORY_BYTES: u64 = 1 << 30;
 const MEMBERS_MAX: usize = 3;
 
@@ -50,7 +51,7 @@ pub(super) struct Settings {
     pub(super) resource: Resource,
     pub(super) limit_bytes: usize,
     pub(super) setup: Setup,
-    /// The resident memory of a process beside its store.
+    /// The resident memory of a process in addition to its store.
     overhead_bytes: u64,
     catch_up_entries: u64,
 }
@@ -109,16 +110,17 @@ impl Settings {
 struct Member {
     process: RefCell<Option<(Io, Rc<Replica>)>>,
     is_ready: Cell<bool>,
-    /// The number in the probe's last acknowledged write.
+    /// The number that this member's background client (its probe) wrote in its last acknowledged
+    /// write.
     probed: Cell<u64>,
 }
 
 #[derive(Default)]
 pub(super) struct Shared {
     members: [Member; MEMBERS_MAX],
-    /// The probes have their lease.
+    /// Whether the lease that the background clients renew has been granted.
     pub(super) has_lease: Cell<bool>,
-    /// The probes only read and renew, so that nothing adds data.
+    /// While this is set, the background clients only read and renew, so that nothing adds data.
     pub(super) are_writes_paused: Cell<bool>,
     pub(super) requests: Cell<u64>,
     failure: RefCell<Option<String>>,
@@ -266,7 +268,7 @@ impl Cluster {
         })
     }
 
-    /// The largest used part of any resource on any member that serves.
+    /// The highest used fraction of any resource (quota, memory or disk) on any member that serves.
     pub(super) fn fullness(&mut self) -> Result<f64, String> {
         let mut most = 0.0;
         for node in self.serving() {
@@ -340,7 +342,8 @@ async fn probe_reads(shared: Rc<Shared>, io: Io, node: usize, replica: Rc<Replic
     }
 }
 
-/// Writes rising numbers. The writes may fail, and raise the alarm as any client's would.
+/// A background client that writes rising numbers. The writes may fail, and may raise the NOSPACE
+/// alarm as any client's would.
 async fn probe_writes(shared: Rc<Shared>, io: Io, node: usize, replica: Rc<Replica>) {
     let member = &shared.members[node];
     for number in member.probed.get() + 1.. {
@@ -354,7 +357,8 @@ async fn probe_writes(shared: Rc<Shared>, io: Io, node: usize, replica: Rc<Repli
     }
 }
 
-/// Submits as the server does: a member that finds the store full first catches up.
+/// Submits commands as the server does: a member that finds the store full first catches up, and
+/// waits for compacted history to be freed.
 async fn submit(io: &Io, replica: &Replica, commands: Vec<Command>) -> Vec<ProposalResult> {
     let is_full = commands.iter().any(|it| replica.state().admit(it) == Err(Reason::NoSpace));
     let time_max = replica.config().election_timeout();

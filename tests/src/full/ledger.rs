@@ -1,4 +1,5 @@
-//! What the clients were told, and the checks of a member's state against it and against etcd.
+//! The writes that clients saw acknowledged, and the checks of a member's state against them and
+//! against the size that etcd would need.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,8 @@ use crate::sim::replica::keys;
 const BBOLT_EMPTY_BYTES: usize = 5 * 4096;
 /// The header of each element of a leaf page.
 const BBOLT_ELEMENT_BYTES: usize = 16;
-/// The key of a version is its revision. That of a tombstone has one byte more.
+/// In etcd's file, the key of a version is its revision, which takes this many bytes. A tombstone's
+/// key has one byte more.
 const REVISION_KEY_BYTES: usize = 17;
 const LEASE_KEY_BYTES: usize = 8;
 
@@ -44,7 +46,8 @@ impl Ledger {
                 self.doubtful.retain(|key, _| !range.contains(key));
             }
             Command::LeaseGrant(grant) => drop(self.leases.entry(grant.id).or_default()),
-            // A key never changes its lease.
+            // A key never changes its lease, so all keys that were ever put with this lease are
+            // deleted.
             Command::LeaseRevoke(revoke) => {
                 self.leases.remove(&revoke.id).iter().flatten().for_each(|key| self.remove(key));
             }
@@ -71,7 +74,8 @@ impl Ledger {
         self.doubtful.remove(key);
     }
 
-    /// Compares a member that has caught up. Returns the number of keys and leases compared.
+    /// Compares the keys and leases of a member that has caught up with the ledger. Returns the
+    /// number compared.
     pub(super) fn check(&self, replica: &Replica) -> Result<usize, String> {
         let found = keys(&replica.state()).into_iter().map(|kv| (kv.key, (kv.value, kv.lease)));
         let found: BTreeMap<_, _> = found.collect();
@@ -106,7 +110,8 @@ fn puts(command: &Command) -> Vec<&PutRequest> {
     }
 }
 
-/// Checks that whatever fits etcd's quota fits ours. Compacted history must have been removed.
+/// Checks that our quota counts no more bytes than etcd would need for the same data, so that
+/// whatever fits etcd's quota fits ours. Compacted history must have been removed.
 pub(super) fn check_size(replica: &Replica) -> Verdict {
     let reported = replica.status().db_size_bytes;
     let counted = replica.state().quota_usage().map_or(0, |(bytes, _)| bytes);

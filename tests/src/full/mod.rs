@@ -7,8 +7,9 @@
 //! ```
 //!
 //! Each seed draws one or three members, the resource that runs out (the quota, the memory or the
-//! disk), the shapes of the data, and the operator's way out. Probes read, write and renew a lease
-//! on every member throughout.
+//! disk), the shapes of the data, and the operator's way out. Background clients, the *probes*,
+//! read, write and renew a lease on every member throughout. A *dip* is a temporary lowering of a
+//! member's memory limit.
 //!
 //! | checker | verifies |
 //! |---|---|

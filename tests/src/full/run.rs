@@ -1,4 +1,5 @@
-//! One run: fills the store and gets out again, twice, with incidents on the way.
+//! One run: fills the store and frees it again, twice. While the store grows, incidents such as
+//! restarts and defragmentations occur.
 
 use std::time::Duration;
 
@@ -21,18 +22,21 @@ use crate::sim::store::Mode;
 const EPISODES: usize = 2;
 /// The keys that the operator deletes are below this prefix.
 const DATA_PREFIX: &str = "/d/";
-/// A store below this fullness has room for the writes with which the checker tests it.
+/// A store that has used less than this fraction of its limit has room for the checker's test
+/// writes.
 const FITS: f64 = 0.95;
-/// Below this fullness there is a clear margin, at which an alarm for the memory must end.
+/// Below this used fraction, there is clearly enough room, so an alarm for lack of memory must end
+/// by itself.
 const CLEAR_MARGIN: f64 = 0.7;
-/// An alarm that has lasted this long without a cause is taken to stay.
+/// An alarm that outlasts its cause by this long is considered permanent.
 const ALARM_STAYS: Duration = Duration::from_secs(20);
 /// The store is full once it has refused this many batches in a row.
 const REFUSALS_WHEN_FULL: u32 = 5;
-/// The situations in which an alarm must outlast a dip. In the first two, an operator raises it.
+/// The situations in which an alarm must outlast a temporary lowering of the memory limit (a dip).
+/// In the first two, an operator raises it.
 const STAYING_ALARMS: [&str; 3] = ["raised-before-dip", "raised-during-dip", "restart-during-dip"];
 
-/// What a batch of runs is expected to reach.
+/// The coverage counters that a batch of runs is expected to raise.
 #[must_use]
 pub fn groups() -> Vec<Group> {
     let fitted = ["defragmentation", "rebase", "restart", "catch-up", "dip"];
@@ -77,10 +81,12 @@ struct Run {
     cluster: Cluster,
     rng: Rng,
     ledger: Ledger,
-    /// The shapes of this episode, and the number of all that were drawn.
+    /// The data shapes with which the store is being filled, and how many were drawn in the whole
+    /// run.
     shapes: Vec<Shape>,
     shapes_count: i64,
-    /// The first violation of the bound on the size. The run goes on, since it hinders no step.
+    /// The first violation of the bound on the size (`check_size`). It is reported only at the end,
+    /// because it keeps no later step from running.
     size: Verdict,
     coverage: Coverage,
     report: Report,
@@ -107,7 +113,7 @@ impl Run {
         self.cluster.start_all()?;
         self.insist("start: a grant", vec![grant(PROBE_LEASE, 30)])?;
         self.cluster.shared.has_lease.set(true);
-        // This data must outlast every way out.
+        // Write some data that the operator never deletes, and that must survive every cleanup.
         self.draw_shapes("/kept/", 1);
         self.write_batch(self.cluster.settings.limit_bytes / 256)?;
         for _ in 0..EPISODES {
@@ -134,7 +140,8 @@ impl Run {
         tracing::info!("{:?}", self.shapes);
     }
 
-    /// Grows the store to `fullness`, and lets something happen that adds no data.
+    /// Grows the store to the fraction `fullness` of its limit, and then causes an incident that
+    /// adds no data, such as a restart. A store that had room before must still accept writes.
     fn incident(&mut self, fullness: f64) -> Verdict {
         let (node, kind) = (self.pick(), self.rng.below(8));
         let is_absent = kind < 2 && self.cluster.settings.members > 1;
@@ -143,7 +150,8 @@ impl Run {
         }
         self.grow(fullness)?;
         if is_absent && self.rng.coin() {
-            // Its checkpoint releases the log, so that the absent member may need a snapshot.
+            // A defragmentation writes a checkpoint, which releases the log, so that the absent
+            // member may need a snapshot.
             self.defragment()?;
         }
         self.cluster.shared.are_writes_paused.set(true);
@@ -187,7 +195,8 @@ impl Run {
         Ok(())
     }
 
-    /// Lowers a member's memory limit for some seconds, at whose end `act` runs.
+    /// Lowers a member's memory limit for some seconds (a *dip*), and runs `act` before restoring
+    /// it.
     fn dip(&mut self, node: usize, act: impl FnOnce(&mut Run) -> Verdict) -> Verdict {
         self.cluster.shared.are_writes_paused.set(false);
         self.cluster.resize_memory(node, Some(self.rng.between((105, 140))));
@@ -202,7 +211,9 @@ impl Run {
         Ok(())
     }
 
-    /// The alarm in a member's name outlasts a dip, unless its process has raised it alone.
+    /// Checks that a member's NOSPACE alarm outlasts a temporary lowering of its memory limit if an
+    /// operator raised it too, or if the member restarted meanwhile. An alarm may end by itself
+    /// only if the running process alone has raised it.
     fn keep_alarm(&mut self, node: usize) -> Verdict {
         let id = self.cluster.replica(node).identity().member_id;
         let is_raised = |run: &mut Run| run.alarms().map(|all| all.iter().any(|it| it.1 == id));
@@ -226,7 +237,8 @@ impl Run {
         self.disarm()
     }
 
-    /// Writes until the store is full. The operator may disarm without having deleted anything.
+    /// Writes until the store is full. The operator may then disarm the alarm without having
+    /// deleted anything, and the writes go on.
     fn fill(&mut self) -> Verdict {
         let mut bytes = self.cluster.settings.limit_bytes / scaled(&mut self.rng, 32, 256);
         for round in 0..=self.rng.below(3) {
@@ -258,7 +270,8 @@ impl Run {
         self.audit()
     }
 
-    /// Follows the manual. The leases from `first_lease` on belong to this episode.
+    /// Frees a full store by the manual's steps, and demands that writes resume. The leases from
+    /// `first_lease` on belong to the data that is deleted.
     fn get_out(&mut self, first_lease: i64) -> Verdict {
         let Settings { resource, members, limit_bytes, .. } = self.cluster.settings;
         self.delete(first_lease)?;
@@ -279,7 +292,8 @@ impl Run {
         }
         self.demand_writes("way out: after deleting, compacting and disarming")?;
         self.audit()?;
-        // Only a later compaction removes the last tombstones. After it, there must be real room.
+        // Only a later compaction removes the last tombstones. After it, there must be room for
+        // many writes.
         self.compact()?;
         for number in 0..16 {
             let value = random_bytes(&mut self.rng, (limit_bytes / 256).min(32 * 1024));
@@ -301,13 +315,14 @@ impl Run {
             return Ok(());
         }
         self.disarm()?;
-        // This fails if a probe has made the revision first.
+        // This write may fail, if a background client has made the new revision first.
         self.write(vec![compactor_txn()])?;
         self.compact()?;
         self.disarm()
     }
 
-    /// Deletes the data of this episode. The call that frees most may come after thousands.
+    /// Deletes the data that has filled the store. The call that frees most of it may come only
+    /// after thousands of single deletes.
     fn delete(&mut self, first_lease: i64) -> Verdict {
         tracing::info!("deleting");
         if self.rng.below(3) == 0 {
@@ -338,7 +353,8 @@ impl Run {
         self.insist("way out: the range delete", vec![delete_below(DATA_PREFIX)])
     }
 
-    /// Compacts at the current revision, and waits for one member's removal, as `--physical` does.
+    /// Compacts at the current revision, and waits until one member has freed the old versions, as
+    /// `--physical` does.
     fn compact(&mut self) -> Verdict {
         let node = self.pick();
         self.cluster.catch_up(node)?;
@@ -407,7 +423,7 @@ impl Run {
         Ok(())
     }
 
-    /// Demands that every member takes a write, without the operator's help.
+    /// Demands that every member accepts a write, without the operator's help.
     fn demand_writes(&mut self, when: &str) -> Verdict {
         for node in self.cluster.serving() {
             let write = put(format!("/test/{node}"), random_bytes(&mut self.rng, 1_000));
@@ -448,7 +464,8 @@ impl Run {
             }
             commands = failed.into_iter().map(|(command, _)| command).collect();
             self.cluster.run_for(PROBE_INTERVAL)?;
-            // A full disk has room for only so many tombstones, and its log advises a compaction.
+            // A full disk has room for only so many tombstones, and the server's log then advises a
+            // compaction, so follow that advice.
             if matches!(commands[0], Command::DeleteRange(_) | Command::LeaseRevoke(_)) {
                 self.compact()?;
             }

@@ -1,4 +1,5 @@
-//! The shapes of the data that fills a store.
+//! The *shapes* of the data that fills a store: patterns of writes, such as tiny keys or many
+//! leases. A *family* is a series of values that are variants of one original.
 
 use bytes::Bytes;
 use ringbolt_engine::state::Command;
@@ -11,9 +12,9 @@ use ringbolt_proto::etcdserverpb::{
 /// The kinds of shapes, by their names in the coverage report.
 pub(super) const KINDS: [&str; 7] =
     ["tiny-keys", "long-keys", "large-values", "families", "versions", "leases", "leased-keys"];
-/// Values in a family differ in whole fields of this size.
+/// The similar values of a family differ in whole fields of this size.
 const FIELD_BYTES: usize = 40;
-/// No lease expires during a run, unless it is a probe's.
+/// Long enough that none of these leases expires during a run.
 const LEASE_TTL_S: i64 = 86_400;
 /// A transaction stays below this size.
 const TXN_BYTES_MAX: usize = 32 * 1024;
@@ -23,12 +24,13 @@ const TXN_BYTES_MAX: usize = 32 * 1024;
 pub(super) struct Shape {
     pub(super) kind: &'static str,
     prefix: String,
-    /// What the prefix and the number of a key leave of this length is padding.
+    /// The length to which a key is padded, after its prefix and its number.
     key_bytes: usize,
     value_bytes: usize,
-    /// The writes go round this many keys. With 0, the shape has only leases.
+    /// The writes cycle through this many keys. With 0, the shape has only leases.
     keys: usize,
-    /// The first value of a family is random, and the others are variants of it.
+    /// The number of similar values in a family. The first is random, and the others are variants
+    /// of it.
     family_size: usize,
     /// The percentage of fields in which a variant differs.
     changed_percent: u64,
@@ -42,7 +44,8 @@ pub(super) struct Shape {
 impl Shape {
     /// Draws a shape. Its keys begin with `parent`, and `number` is unique in the run.
     pub(super) fn draw(rng: &mut Rng, parent: &str, number: i64) -> Shape {
-        // Families are drawn most, because only their stored size can change without a write.
+        // Families of similar values are drawn most often, because only their stored size can
+        // change without a write, when the store changes how they share bytes.
         let kind = KINDS.get(rng.index(KINDS.len() + 2)).copied().unwrap_or("families");
         let mut shape = Shape {
             kind,
@@ -94,12 +97,15 @@ impl Shape {
         commands
     }
 
-    /// Makes the next write begin with a grant, because the last grant may have been refused.
+    /// Skips ahead so that the next write begins with a new lease grant, because the last grant may
+    /// have been refused.
     pub(super) fn change_lease(&mut self) {
         self.written = self.written.next_multiple_of(self.writes_per_lease.unwrap_or(1));
     }
 
-    /// Overwrites the first key of some families, or of as many single values, with a variant.
+    /// Overwrites the original (the first value) of some families with a variant, so that a
+    /// compaction removes the value that the others resemble. Without families, every value is an
+    /// original.
     pub(super) fn overwrite_originals(&self, rng: &mut Rng) -> Vec<Command> {
         let originals = (0..self.written.min(self.keys)).step_by(self.family_size);
         let count = 4 * TXN_BYTES_MAX / self.write_bytes();
@@ -107,7 +113,7 @@ impl Shape {
         originals.take(count.min(200)).map(overwrite).collect()
     }
 
-    /// Deletes the key of one write, which may not have been made.
+    /// Deletes the key of write number `at`, which may never have been written.
     pub(super) fn delete_one(&self, at: usize) -> Command {
         Command::DeleteRange(DeleteRangeRequest { key: self.key(at), ..Default::default() })
     }
@@ -117,7 +123,7 @@ impl Shape {
         delete_below(&self.prefix)
     }
 
-    /// About what one write takes in a request.
+    /// The approximate size of one write in a request.
     fn write_bytes(&self) -> usize {
         32 + if self.keys == 0 { 0 } else { self.key_bytes + self.value_bytes }
     }
@@ -180,7 +186,8 @@ pub(super) fn grant(id: i64, ttl: i64) -> Command {
     Command::LeaseGrant(LeaseGrantRequest { id, ttl })
 }
 
-/// The transaction of Kubernetes' compactor, which is the only put that a full disk takes.
+/// The transaction of Kubernetes' compactor, which is the only put that is accepted while the disk
+/// is full.
 pub(super) fn compactor_txn() -> Command {
     txn(&[PutRequest { key: "compact_rev_key".into(), value: "1".into(), ..Default::default() }])
 }

@@ -10,7 +10,8 @@ use super::probe::{PAUSE, ProbeStats};
 /// Allowed ratio of the probe's median latency to its baseline. The server and the attacker share
 /// the machine.
 const P50_FACTOR: u64 = 4;
-/// The probe must complete at least one put in this many times the maximum median latency.
+/// On average, the probe must complete at least one put per this multiple of the allowed median
+/// latency.
 const PUT_EVERY: u64 = 10;
 /// With fewer puts, the 99th percentile is the slowest put, which has its own limit.
 const P99_PUTS_MIN: usize = 101;

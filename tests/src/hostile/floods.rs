@@ -1,5 +1,5 @@
 //! Floods of frames that are cheap for a client. The server must close the connection with
-//! `ENHANCE_YOUR_CALM`, reject the streams one by one, or take them at no lasting cost.
+//! `ENHANCE_YOUR_CALM`, reject the streams one by one, or absorb them at no lasting cost.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,8 @@ const FRAMES: usize = 200_000;
 const BATCH: usize = 1000;
 /// Maximum number of 12 kB header blocks: over ten times `HEADS_PER_CONNECTION_BYTES_MAX`.
 const HEADER_BLOCKS: usize = 20_000;
-/// Watch streams whose windows the flood changes. Their memory is allocated before it begins.
+/// The number of watch streams whose flow-control windows `settings_windows` changes. Their memory
+/// is allocated before the flood begins.
 const WINDOWS: u16 = 10_000;
 
 /// The attacks in this module.
@@ -72,8 +73,9 @@ fn odd(index: usize) -> u32 {
     u32::try_from(index).unwrap_or(0) * 2 + 1
 }
 
-/// An honest client does this after a pause of the server, so the connection must survive. The
-/// limits on memory growth and probe latency show that it does no harm.
+/// Starts many calls and resets each at once. An honest client does this after a pause of the
+/// server, so the connection must survive. The limits on memory growth and probe latency show that
+/// it does no harm.
 fn rapid_reset(server: &Server) -> Result<String, String> {
     let mut wire = server.connect()?.with_preface()?;
     for index in 0..FRAMES {
@@ -106,7 +108,7 @@ fn settings(server: &Server) -> Result<String, String> {
     flood(&mut wire, |wire, _| wire.settings(&[]))
 }
 
-/// Each change of the initial window touches every open stream.
+/// Floods SETTINGS that change the initial window size. Each change touches every open stream.
 fn settings_windows(server: &Server) -> Result<String, String> {
     let mut wire = server.connect()?.with_preface()?;
     for index in 0..usize::from(WINDOWS) {

@@ -1,4 +1,4 @@
-//! Attacks on the TLS listeners: handshakes that come in a storm, never end, or never get small.
+//! Attacks on the TLS listeners: storms of handshakes, handshakes that stall, and oversized ones.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;

@@ -37,7 +37,7 @@ const FILLING: Latency = Latency { p50_us_more: 20_000, ..Latency::SHORT };
 /// A hundred full lists start at once. The server reads each up to its buffer limit, and a put
 /// waits for the chunks queued before it.
 const LISTING: Latency = Latency { p50_us_more: 50_000, p99_us_max: 250_000, ..Latency::SHORT };
-/// The same with four lists per transaction. Most of the transactions wait for memory.
+/// As `LISTING`, with four lists per transaction. Most of the transactions wait for memory.
 const LISTING_IN_TXNS: Latency = Latency { p50_us_more: 25_000, ..LISTING };
 /// Every event goes to 10 000 watchers, and a put may wait for one round of deliveries.
 const FAN_OUT: Latency = Latency { p99_us_max: 250_000, ..Latency::SHORT };
@@ -57,7 +57,8 @@ pub fn attacks() -> Vec<Attack> {
     };
     let lists = "LIST_BUFFER_BYTES_MAX, --memory-budget";
     vec![
-        // `fill` pays for storing the keys, so later growth is due to the clients alone.
+        // The memory for the keys is counted under `fill`, so later growth is due to the clients
+        // alone.
         attack("fill", "none: writes the keys for the list attacks", 1_024, FILLING, fill),
         attack("slow-listers", lists, 64, Latency::SHORT, slow_listers),
         attack("silent-listers", lists, 192, LISTING, silent_listers),
@@ -165,7 +166,8 @@ fn silent_listers(server: &Server) -> Result<String, String> {
 }
 
 /// A hundred clients that request the list four times in one transaction, half of them sorted, and
-/// never read. They must give way to a smaller one. Only one above the whole budget is rejected.
+/// never read. A smaller transaction must still be served meanwhile. Only a transaction whose
+/// result exceeds the whole memory budget is rejected.
 fn silent_txns(server: &Server) -> Result<String, String> {
     let mut wires = Vec::new();
     for index in 0..100 {
@@ -175,7 +177,8 @@ fn silent_txns(server: &Server) -> Result<String, String> {
         wires.push(wire);
     }
     sleep(IDLE_TIME);
-    // The second result would take over 200 GB, which is more than a quarter of the RAM.
+    // The second result would take over 200 GB, which is more than the budget (at most a quarter of
+    // the RAM), so it must be rejected.
     for (lists, limit, expected) in [(&[4][..], 1_000, "0 "), (&[24; 3], 0, "8 ")] {
         let mut last = server.connect()?.with_max_windows()?;
         request_lists(&mut last, lists, 1, limit);
@@ -275,7 +278,8 @@ fn large_events(server: &Server) -> Result<String, String> {
 /// the value for each.
 fn large_gets(server: &Server) -> Result<String, String> {
     let mut wire = server.connect()?.with_max_windows()?;
-    // The second version can be stored as a patch.
+    // Put the value twice, so that the server can store the second version as a patch (its
+    // differences from the first).
     for stream in [1, 3] {
         let value = large_value(stream).into();
         let put = PutRequest { key: "large-get".into(), value, ..PutRequest::default() };

@@ -158,8 +158,9 @@ pub(super) fn send_paced(
     Ok(())
 }
 
-/// Clients announce large requests of several budgets together, send half of each if they get the
-/// credit, and stall. They must lose their room to a client that sends all of its request.
+/// Clients announce large requests that together are several times the memory budget. Each sends
+/// half of its request if it gets the flow-control credit, and then stalls. They must lose their
+/// reserved memory to a client that sends all of its request.
 fn stalled_uploads(server: &Server) -> Result<String, String> {
     const CLIENTS: usize = 200;
     const FRAME: [u8; 16_384] = [0; 16_384];

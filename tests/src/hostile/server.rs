@@ -26,7 +26,7 @@ pub struct Server {
     pub tls_address: String,
     /// The address of the peer listener, which uses TLS.
     pub peer_address: String,
-    /// The configuration of a client that trusts both.
+    /// The configuration of a TLS client that trusts both TLS listeners.
     pub tls_client: Arc<ClientConfig>,
 }
 

@@ -1,5 +1,5 @@
-//! Open but idle streams. The memory budget bounds them only if each is charged at least the memory
-//! that it uses.
+//! Open but idle streams. The memory budget bounds them only if it counts (*charges*) at least the
+//! memory that each uses.
 
 use std::thread::sleep;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::rig::wire::Wire;
 
 /// Allowed memory growth per open stream.
 pub const STREAM_BYTES_MAX: u64 = 4096;
-/// The minimum charge for an open call.
+/// The least that the memory budget counts for an open call.
 const STREAM_BYTES_MIN: u64 = 1024;
 /// Connections for each kind of stream.
 const CONNECTIONS: u64 = 30;
@@ -25,7 +25,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// The memory budget of the server that `many-streams` runs against.
 const SMALL_BUDGET_BYTES: u64 = 128 << 20;
 const WATCH: &str = "etcdserverpb.Watch/Watch";
-/// The method of each kind, and whether its streams create a watcher.
+/// The kinds of stream that are tested: the method of each, and whether its streams create a
+/// watcher.
 const KINDS: [(&str, bool); 4] = [
     (WATCH, false),
     (WATCH, true),
@@ -49,7 +50,8 @@ pub fn attacks() -> Vec<Attack> {
     vec![many, idle]
 }
 
-/// Checks nothing itself: the limits on memory growth and probe latency decide.
+/// Opens enough idle watch streams to use up the memory budget. It checks nothing itself: the
+/// attack's limits on memory growth and probe latency decide.
 fn watch_streams_stay_within_the_budget(server: &Server) -> Result<String, String> {
     let connections = SMALL_BUDGET_BYTES / STREAM_BYTES_MIN / u64::from(STREAMS);
     let wires = (0..connections).map(|_| open_streams(server, WATCH, false));

@@ -1,4 +1,5 @@
-//! What the test programs share: a server as a child process, raw HTTP/2, and seeded chance.
+//! What the test programs share: a server as a child process, raw HTTP/2, and seeded random
+//! numbers.
 
 pub mod process;
 pub mod rng;

@@ -1,4 +1,5 @@
-//! Tests that this machine cannot run. Cargo counts them as passed, so each prints a line.
+//! Reports the checks that a test skips because this machine cannot run them. Cargo counts such
+//! tests as passed, so each prints a line.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -13,7 +14,8 @@ pub fn report(reason: impl Display) {
     print(reason);
 }
 
-/// Reports a check that needs root. `SKIPS=fail` allows it: any user may run the quick tier.
+/// Reports a check that is skipped because it needs root. `SKIPS=fail` allows this, because the
+/// quick tests must pass for any user.
 pub fn report_needs_root(what: &str) {
     print(format_args!("{what} needs root"));
 }

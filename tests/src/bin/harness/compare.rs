@@ -22,7 +22,7 @@ use tests::compare::server::{ARGS, Server};
 
 /// Output longer than this is truncated in the table.
 const SHOWN_CHARS_MAX: usize = 1200;
-/// Cases that run side by side. They wait more than half of the time.
+/// How many cases run in parallel. Each spends more than half of its time waiting.
 const CASES_AT_ONCE: usize = 3;
 
 #[derive(Debug, Parser)]
@@ -108,7 +108,7 @@ fn compare_all(
         let taken = std::iter::from_fn(|| cases.get(next.fetch_add(1, Ordering::Relaxed)));
         taken.map(|(case, steps)| compare(options, case, steps, client, is_old)).sum()
     };
-    // The slow cases judge speed, so nothing runs beside them.
+    // The slow cases depend on the server's speed, so nothing runs beside them.
     let at_once = if cases.iter().any(|(case, _)| is_long(case)) { 1 } else { CASES_AT_ONCE };
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..at_once).map(|_| scope.spawn(work)).collect();
@@ -135,7 +135,7 @@ fn compare(
     });
     let _ = std::fs::remove_dir_all(&directory);
     let (theirs, ours) = (theirs?, ours?);
-    // Keeps the report of this case in one piece.
+    // Hold the lock, so that the report of this case is printed in one piece.
     let _stdout = std::io::stdout().lock();
     let mut table = Table::new();
     table.set_content_arrangement(ContentArrangement::Dynamic);

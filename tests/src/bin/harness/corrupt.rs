@@ -5,8 +5,8 @@
 //! corrupt --count 100000            run this many cases, starting at seed 1
 //! corrupt --seed 17 --case 3        replay one case
 //! ```
-//! After the random cases, targeted cases cover each required (region, kind of damage) pair that is
-//! still missing.
+//! After the random cases, targeted cases cover each required pair of (file region, kind of damage)
+//! that no random case has hit.
 
 use std::collections::BTreeMap;
 use std::process::ExitCode;
@@ -24,7 +24,8 @@ use tests::corrupt::fixture::{Files, Fixture};
 use tests::corrupt::layout::Region;
 use tests::rig::rng::Rng;
 
-/// Random cases per fixture. Case numbers from here on are targeted, one per required pair.
+/// Random cases per fixture. Higher case numbers denote targeted cases, one for each required pair
+/// of (file region, kind of damage).
 const CASES_PER_FIXTURE: u64 = 100;
 /// Fixtures tried for the targeted cases. Not every fixture has every region.
 const TARGETED_FIXTURES_MAX: u64 = 50;
@@ -122,7 +123,8 @@ pub(crate) fn main(arguments: Arguments) -> ExitCode {
     if total.failures.load(Ordering::Relaxed) > 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Targets the required pairs that are not covered yet, using fixtures from seed `from` on.
+/// Runs targeted cases for the required pairs of (file region, kind of damage) that are not covered
+/// yet, using fixtures from seed `from` on.
 fn cover_missing(from: u64, arguments: &Arguments, total: &Total) {
     for seed in from..from + TARGETED_FIXTURES_MAX {
         let missing = total.coverage().missing();

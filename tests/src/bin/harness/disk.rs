@@ -1,4 +1,4 @@
-//! `disk`: runs a command with modelled disks, each under an ext4 with a journal.
+//! `disk`: runs a command with simulated slow disks, each formatted as ext4 with a journal.
 //!
 //! ```text
 //!   cargo run -r -p tests -- disk gp3 sd -- sh -c 'df $DISK1 $DISK2'
@@ -17,7 +17,7 @@ use tests::disk::mounts::{
     Kind, Mounts, WriteThrough, enter_namespace, enter_real_time, mount_tmpfs, sysfs_of,
 };
 
-/// Holds the mount points, and stays empty outside the namespace.
+/// The parent of the mount points. Outside the private mount namespace it stays empty.
 const ROOT: &str = "/run/ringbolt-disks";
 const SECTOR_BYTES: usize = 512;
 
@@ -71,7 +71,7 @@ fn run(options: &Options) -> Result<ExitCode, String> {
     for (number, Mounted { mounts, device, write_through }) in (1..).zip(disks) {
         eprintln!("disk {number}: {}", mounts.disk.lateness());
         mounts.disk.set_model(None);
-        // The helper of `write_through` must outlive the mount.
+        // Unmount first: the helper process of `write_through` must outlive the mount.
         mounts.unmount()?;
         drop(write_through);
         mounts.wait_until_free(&device)?;

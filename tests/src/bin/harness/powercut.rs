@@ -22,7 +22,8 @@ use clap::Parser;
 use tests::disk::cycle::{Cycle, Cycler, End, Plan, Planted};
 use tests::disk::mounts::{BootId, Kind, enter_namespace};
 
-/// Cycles on one disk before a new disk is created: enough for WAL segments to be recycled.
+/// Cycles (a server start and its end) on one disk before a new disk is created: enough for WAL
+/// segments to be recycled.
 const CYCLES_PER_DISK: u64 = 40;
 /// Watchdog limit for one cycle, in case the kernel hangs.
 const CYCLE_S_MAX: u64 = 400;

@@ -326,7 +326,8 @@ fn is_covered(total: &Total, arguments: &Arguments) -> bool {
     missing.is_empty()
 }
 
-/// Returns false when no more seeds are needed.
+/// Runs one seed, in the way that the arguments select. Returns false when no more seeds are
+/// needed.
 fn one_seed(seed: u64, arguments: &Arguments, total: &Total) -> bool {
     match (arguments.crash_at, arguments.crash_points) {
         (Some(at), _) => {
@@ -487,7 +488,7 @@ fn enumerate(seed: u64, wanted: u64, arguments: &Arguments, total: &Total) -> bo
     true
 }
 
-/// Returns false if the run failed or finished before it reached the crash point.
+/// Runs one crash point. Returns false if the run failed, or finished before it reached that point.
 fn point(point: Point, arguments: &Arguments, total: &Total) -> bool {
     let (report, reached) = crash_at::<ReplicaStore>(point);
     let Point { seed, at, kind, mode } = point;

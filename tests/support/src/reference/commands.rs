@@ -6,7 +6,8 @@ use clap::{Arg, Command};
 
 use super::{code, prose, table};
 
-/// Fewer shared options than this are repeated under each command, which is easier to read.
+/// A set of fewer shared options than this is repeated under each command instead of listed once,
+/// which is easier to read.
 const SHARED_OPTIONS_MIN: usize = 4;
 const HEAD: [&str; 3] = ["argument", "default", "meaning"];
 
@@ -26,7 +27,8 @@ struct Shared<'a> {
     rows: Vec<Row>,
 }
 
-/// An index, a section for each command of `program`, and the options that they share.
+/// Renders the reference of `program` as Markdown: an index, a section for each command, and the
+/// options that they share.
 #[must_use]
 pub fn commands(program: Command) -> String {
     let mut program = program.disable_help_subcommand(true);
@@ -72,7 +74,8 @@ fn sections(parent: &Command) -> Vec<Section> {
         if !command.has_subcommands() || command.get_arguments().any(is_own) {
             all.push(section(command));
         }
-        // The benchmark's `compare` runs the commands beside it, which have their sections.
+        // Skip subcommands that only repeat the commands beside them, as those of the benchmark's
+        // `compare` do. They already have their sections.
         if command.get_subcommands().any(|it| parent.find_subcommand(it.get_name()).is_none()) {
             all.extend(sections(command));
         }
@@ -112,7 +115,8 @@ fn row(argument: &Arg) -> Row {
     let mut default = code(&Vec::from_iter(defaults.map(|it| it.to_string_lossy())).join(","));
     let help = argument.get_long_help().or(argument.get_help());
     let mut meaning = prose(&help.map(ToString::to_string).unwrap_or_default());
-    // A default that clap does not apply itself is at the end of the help.
+    // A default that clap does not apply itself is written at the end of the help text. Move it to
+    // its own column.
     if let Some((text, value)) =
         meaning.strip_suffix("].").and_then(|it| it.split_once(" [default: "))
     {

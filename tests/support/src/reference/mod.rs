@@ -11,7 +11,7 @@ pub use commands::{commands, value_of};
 pub use metrics::metrics;
 
 const REGENERATE: &str = "RINGBOLT_GOLDEN=write cargo test --workspace reference_is_current";
-/// The line after which a page is generated.
+/// The line after which the rest of a page is generated.
 pub const MARKER: &str = "<!-- The rest is generated from the code: see CONTRIBUTING.md. -->\n";
 
 /// Checks that `page` ends with `generated`. With `RINGBOLT_GOLDEN=write`, makes it so.
