@@ -209,7 +209,7 @@ impl Checkpointer {
         }
     }
 
-    /// Adds the cost of building an applied patch into a value of `value_bytes`.
+    /// Adds to the replay cost the work of expanding a logged patch to its value of `value_bytes`.
     pub(super) fn add_patch_cost(&self, value_bytes: u64) {
         self.add_replay_cost(value_bytes / PATCH_REPLAY_DIVISOR);
     }

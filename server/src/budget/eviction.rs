@@ -166,9 +166,9 @@ impl BudgetShare {
                 candidates.push((bytes, entry.since, key, occupant));
             }
         }
-        // Within a class, the newest occupants are evicted first. But a brief request is not to
-        // blame for many older clients of its size, so new occupants are spared unless they hold
-        // much in total.
+        // Within a class, the newest occupants are evicted first. That would hit a connection that
+        // was just opened for one short call, only because many older ones have the same size. So
+        // occupants younger than `NEWCOMER_TIME_MAX` are spared, unless they hold much in total.
         let is_new = |since| now < since + NEWCOMER_TIME_MAX;
         let new_bytes: usize = candidates.iter().filter(|it| is_new(it.1)).map(|it| it.0).sum();
         candidates.retain(|it| !is_new(it.1) || new_bytes > held_bytes / NEWCOMERS_HELD_DIVISOR);

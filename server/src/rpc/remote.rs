@@ -73,7 +73,7 @@ pub enum RelayResponse {
     Unary(CallId, Result<Bytes, Status>),
     /// Like `Marks` and then `Unary`, with a message that is yet to be encoded.
     Decoded(CallId, DecodedResponse, Marks),
-    /// The stage boundaries of a unary call. Its response follows.
+    /// The timestamps that split a unary call's latency into stages. Its response follows.
     Marks(CallId, Marks),
     /// The user who made a unary call.
     User(CallId, Arc<str>),

@@ -18,8 +18,8 @@ use signal_hook::{flag, low_level};
 use super::model::{BLOCK_BYTES, Latency, RoundTrips, Series, Writes};
 use crate::sizing::MIB;
 
-/// The size and queue depth of each series of writes: a small request, a pod, a background write,
-/// and the WAL's largest batch.
+/// The size and queue depth of each series of writes. One block stands for a small request, 16 KiB
+/// for a pod, 128 KiB for a background write, and 1 MiB for the WAL's largest batch.
 pub const WRITE_SERIES: [(u64, u64); 8] = [
     (BLOCK_BYTES, 1),
     (BLOCK_BYTES, 4),

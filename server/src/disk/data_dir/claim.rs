@@ -136,7 +136,7 @@ impl DirectoryClaim {
         let path = member.join(MARKER);
         files::with_room(data_dir, &path, || marker::open(&path).map(drop))?;
         self.lock_markers(data_dir)?;
-        // A restore may have begun before the lock was taken.
+        // Another process may have begun a restore here before this one took the lock.
         if marker::is_unfinished(&member) {
             return Err(changed(data_dir));
         }

@@ -104,11 +104,11 @@ pub fn withheld_folder(data_dir: &Path) -> Option<PathBuf> {
     Some(data_dir.join(kept)).filter(|kept| kept.is_dir() && !is_taken)
 }
 
-/// Removes what an interrupted conversion, undo, hand-back or restore has left in `data_dir`, and
-/// renames etcd's folder back to `member/` if that is still due.
+/// Removes what an interrupted conversion, `convert --undo`, `convert --to-etcd` or restore has
+/// left in `data_dir`. Renames etcd's folder back to `member/` if the interruption prevented that.
 ///
 /// # Errors
-/// Another process is still at work on them, or an I/O error, with advice for the operator.
+/// Another process has locked those files, or an I/O error, with advice for the operator.
 pub fn remove_leftovers(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
     handback::discard(data_dir, wal_root)?;
     if marker::is_unfinished(data_dir) {

@@ -7,11 +7,14 @@
 //!                                        in the background: copy the full backup ─► prune
 //! ```
 //!
-//! The runner has no state of its own on disk, and reads the catalog at its start. While its chain
-//! can be restored, no poll waits for another listing: after a failure of the store the log goes on
-//! from the last stored segment, and an `Audit` finds out whether objects are missing. A failed
-//! write also starts a pruning. Pruning normally follows a full backup, which a store without free
-//! space would never accept.
+//! The runner has no state of its own on disk. At its start it reads the catalog, which is the list
+//! of objects at the backup location. Its chain is the newest full backup and the log after it. As
+//! long as that chain can be restored, no poll waits to read the catalog again: after an error at
+//! the location, the log goes on from the last stored segment, and an `Audit` checks in the
+//! background whether objects are missing.
+//!
+//! Pruning normally follows a full backup, but a location without free space would never accept
+//! one. So a failed write also starts a pruning.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
