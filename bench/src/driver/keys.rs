@@ -20,7 +20,8 @@ use crate::report::model::Run;
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub struct KeyOptions {
-    /// The run writes only below this prefix and a random name, and removes those keys at its end.
+    /// The run writes only under this prefix followed by a random name, and removes those keys at
+    /// its end.
     #[arg(long, default_value = PREFIX)]
     prefix: String,
     /// Allows compactions during the run, and compacts after it has removed its keys. This removes

@@ -65,7 +65,7 @@ const SEARCH_TIME_PER_TRIAL: u32 = 24;
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub struct Options {
-    /// Number of nodes [default: 1000]. With --search, that of the first trial [default: 4000].
+    /// Number of nodes; with --search, in the first trial [default: 1000; with --search 4000].
     #[arg(long, value_parser = value_parser!(u64).range(1..=KUBE_NODES_MAX))]
     nodes: Option<u64>,
     /// Number of stored pods, of 10 to 20 KB each [default: 30 per node but at most 20000; with
@@ -76,8 +76,8 @@ pub struct Options {
     /// [default: 1 per 250 nodes].
     #[arg(long, value_name = "RATE", value_parser = pod_churn)]
     pod_churn: Option<f64>,
-    /// Number of events that are stored in advance [default: those of one hour but at most 300000;
-    /// with --search 10000].
+    /// Number of Kubernetes events that are stored in advance [default: those of one hour but at
+    /// most 300000; with --search 10000].
     #[arg(long, value_parser = value_parser!(u64).range(..=KUBE_OBJECTS_MAX))]
     events: Option<u64>,
     /// With similar, objects resemble their last version and each other as on a real control plane.
@@ -87,16 +87,16 @@ pub struct Options {
     /// The release of Kubernetes whose requests are sent.
     #[arg(long, value_enum, value_name = "RELEASE", default_value = "1.37")]
     kubernetes: Release,
-    /// Gets per second of an idle resource, and as many of pods. Needs --kubernetes 1.38 [default:
-    /// 50].
+    /// Gets per second of a resource that is not being written. Pods are read at the same rate.
+    /// Needs --kubernetes 1.38 [default: 50].
     #[arg(long, value_name = "RATE")]
     #[arg(value_parser = value_parser!(u32).range(1..=KUBE_GET_RATE_MAX))]
     get_rate: Option<u32>,
     /// Number of apiservers, each with 70 watches [default: one per endpoint].
     #[arg(long, value_parser = value_parser!(u16).range(1..=KUBE_APISERVERS_MAX))]
     apiservers: Option<u16>,
-    /// Length of the measurement [default: 30s]. With --search, that of each trial [default: a 24th
-    /// of --search-time].
+    /// Length of the measurement; with --search, of each trial [default: 30s; with --search 1/24 of
+    /// --search-time].
     #[arg(long, value_parser = flags::positive_duration)]
     duration: Option<Duration>,
     /// Sends the traffic unmeasured for this long, with a compaction and the full lists, before the
@@ -107,26 +107,28 @@ pub struct Options {
     /// --compact [default: 5m, or a quarter of --duration if that is shorter].
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     compaction_interval: Option<Duration>,
-    /// Time in which each apiserver lists every watched resource in full, or 0 for never. A shorter
-    /// run has only some of the lists; one apiserver lists its pods half way [default: 5m].
+    /// Interval at which each apiserver lists every watched resource in full, or 0 for never. A
+    /// shorter run has only some of the lists. A single apiserver lists its pods halfway through
+    /// the interval [default: 5m].
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     full_list_interval: Option<Duration>,
-    /// Finds the largest number of nodes, to within 10 %, at which nothing fails, the writes keep
-    /// --p99, and the watch lag keeps ten times that.
+    /// Finds the largest number of nodes, to within 10 %, at which nothing fails, the p99 of writes
+    /// is within --p99, and the watch lag is within ten times that.
     #[arg(long, visible_alias = "sweep")]
     search: bool,
-    /// The 99th percentile that the writes must keep. Implies --search [default: 50ms].
+    /// The highest p99 write latency that a trial of the search may have. Implies --search
+    /// [default: 50ms].
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     p99: Option<Duration>,
     /// Time for the whole search, with its preparation but without the removal of the keys. Implies
     /// --search [default: 4m].
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     search_time: Option<Duration>,
-    /// After the search, runs trials of this length: each a quarter larger while they hold, or a
-    /// fifth smaller until one does. Reports the best one's writes per second. Implies --search.
+    /// After the search, runs trials of this length, each 25 % larger while they pass, or 20 %
+    /// smaller until one passes. Reports the writes per second of the best trial. Implies --search.
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     sustain: Option<Duration>,
-    /// The most trials of --sustain.
+    /// Maximum number of trials that --sustain runs.
     #[arg(long, default_value_t = 8, requires = "sustain")]
     #[arg(value_parser = value_parser!(u16).range(1..))]
     sustain_trials: u16,

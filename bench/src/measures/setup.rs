@@ -40,8 +40,8 @@ pub struct Options {
     /// and a permission for a prefix. The connections are plaintext unless --tls is given too.
     #[arg(long)]
     pub auth: bool,
-    /// The values of the updates of 10 KB and more. All others, and those of a row that says so,
-    /// are random [default: similar for "Kubernetes", else random].
+    /// The kind of values in updates of 10 KB and more. Other values are random, as are those of a
+    /// measure that the report labels as random [default: similar for "Kubernetes", else random].
     #[arg(long, value_enum)]
     pub values: Option<Kind>,
     /// Duration of each measure in each round, in seconds.

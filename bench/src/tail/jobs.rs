@@ -42,7 +42,7 @@ pub enum Job {
     Hash,
     /// 32 writers replace every second pod.
     Rewrite,
-    /// A physical compaction of that rewrite.
+    /// A physical compaction of the versions that "rewrite" has replaced.
     Compact,
     /// A physical compaction of one version.
     CompactOne,

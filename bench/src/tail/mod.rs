@@ -31,11 +31,13 @@ const KEYS: f64 = 600_000.0;
 #[derive(Clone, Debug, clap::Args)]
 #[group(skip)]
 pub struct Options {
-    /// The jobs to run after "quiet", separated by commas. Their order is fixed [default: all].
+    /// The heavy jobs to run after the baseline "quiet", separated by commas. Their order is fixed
+    /// [default: all].
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
     jobs: Vec<Job>,
-    /// Multiplies the keys: 150000 pods of 10 KB and 450000 values of 400 B. Above 1 the pods
-    /// shrink, so that they stay 1.5 GB. Below 1 there are also fewer watchers and large writes.
+    /// Multiplies the number of keys, which at 1 is 150000 pods of 10 KB and 450000 values of 400
+    /// B. Above 1 the pods shrink, so that they stay 1.5 GB. Below 1 there are also fewer watchers
+    /// and large writes.
     #[arg(long, default_value_t = 1.0, value_parser = flags::factor(TAIL_SCALES))]
     scale: f64,
     /// What the values have in common.
@@ -44,8 +46,8 @@ pub struct Options {
     /// Length of the jobs "quiet" and "watchers". The pauses between jobs are in proportion to it.
     #[arg(long, default_value = "3s", value_parser = flags::positive_duration)]
     duration: Duration,
-    /// Waits this long before the fill. A virtual machine's disk can stall for half a minute after
-    /// another server has exited, while the freed memory goes back to the host.
+    /// Waits this long before filling the store. A virtual machine's disk can stall for half a
+    /// minute after another server has exited, while the freed memory goes back to the host.
     #[arg(long, default_value = "0s", value_parser = flags::duration)]
     delay: Duration,
     #[command(flatten)]

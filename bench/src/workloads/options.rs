@@ -42,11 +42,11 @@ pub struct LoadOptions {
     /// --sweep, the length of each step, by default 3s or 20 times --p99.
     #[arg(long, value_parser = flags::positive_duration)]
     duration: Option<Duration>,
-    /// Finds the highest rate that keeps --p99, to within 10 %. It begins at the given rate,
-    /// or at 1000.
+    /// Finds, to within 10 %, the highest rate at which the p99 latency is within --p99. It begins
+    /// at the given rate, or at 1000.
     #[arg(long, visible_alias = "search")]
     sweep: bool,
-    /// The 99th percentile that --sweep must keep. Implies --sweep [default: 10ms].
+    /// The highest p99 latency that a step of --sweep may have. Implies --sweep [default: 10ms].
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     p99: Option<Duration>,
     #[command(flatten)]

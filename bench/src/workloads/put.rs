@@ -31,7 +31,7 @@ pub struct Options {
     #[arg(long, value_name = "DURATION", value_parser = flags::duration)]
     #[serde(skip)]
     compact_interval: Option<Duration>,
-    /// Number of revisions that each of those compactions keeps.
+    /// Number of revisions that each compaction of --compact-interval keeps.
     #[arg(long, default_value_t = 1000)]
     #[serde(skip)]
     compact_index_delta: u32,

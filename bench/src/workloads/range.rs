@@ -24,8 +24,9 @@ const OWN_VALUE_BYTES: usize = 256;
 #[derive(Clone, Debug, clap::Args, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Options {
-    /// The key to read, or the first of the range. It is not below the run's prefix. On a server
-    /// that compare starts it is stored first, and a range gets 1000 keys of 256 bytes.
+    /// The key to read, or the first of the range. It is used as given, without --prefix. On a
+    /// server that compare starts, the key is written first, or the range is filled with 1000 keys
+    /// of 256 bytes.
     #[arg(value_name = "KEY")]
     first_key: String,
     /// The end of the range, which is excluded.

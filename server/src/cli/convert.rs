@@ -35,10 +35,12 @@ pub struct Options {
     /// Read etcd's files, and report the store and the memory and disk space that it needs
     #[arg(long, group = "action")]
     dry_run: bool,
-    /// Give etcd its old files back, if Ringbolt has taken no write and had no etcd peer
+    /// Restore etcd's old files, if Ringbolt has accepted no write and was never in a cluster with
+    /// etcd members
     #[arg(long, group = "action")]
     undo: bool,
-    /// Give a member of a mixed cluster back to etcd with all its data, until the move is finished
+    /// Convert a member of a mixed etcd and Ringbolt cluster back to etcd, with all its data. Not
+    /// possible after ringbolt-admin finish
     #[arg(long, group = "action")]
     to_etcd: bool,
     /// The data directory; its server must be stopped
@@ -47,10 +49,11 @@ pub struct Options {
     /// The server's --wal-dir, if it has one
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     wal_dir: Option<PathBuf>,
-    /// With --undo, for a member that was behind: the hash that another member's undo has printed
+    /// With --undo: the hash that another member's undo has printed. It proves that a member that
+    /// was behind has only caught up, and has no new writes
     #[arg(long, value_name = "HASH", conflicts_with_all = ["dry_run", "to_etcd", "accept_loss"])]
     state_hash: Option<String>,
-    /// With --undo: discard the writes that Ringbolt has taken
+    /// With --undo: discard the writes that Ringbolt has accepted
     #[arg(long, conflicts_with_all = ["dry_run", "to_etcd"])]
     accept_loss: bool,
     /// With --to-etcd: the other members are down, but will return with their data

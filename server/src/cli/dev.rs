@@ -134,7 +134,8 @@ pub(super) fn command() -> Command {
          port.",
     );
     let command = Arg::new("COMMAND").num_args(1..).last(true).value_hint(ValueHint::CommandName);
-    let command = command.help("Run this with ETCDCTL_ENDPOINTS set, and exit with its status.");
+    let command =
+        command.help("Run this command with ETCDCTL_ENDPOINTS set, and exit with its status.");
     let about = "Run a throw-away store in memory, on a private Unix socket.";
     let details = "It also takes the server's flags for limits, compaction, logging and tracing.";
     Command::new("dev").about(about).long_about(format!("{about} {details}")).args([port, command])

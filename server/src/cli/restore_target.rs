@@ -36,7 +36,8 @@ pub struct RestoreTarget {
     /// The name of this member
     #[arg(long, default_value = "default")]
     pub name: String,
-    /// All members of the new cluster, as NAME=URL,... [default: only this member]
+    /// All members of the new cluster, as comma-separated NAME=URL pairs [default: only this
+    /// member]
     #[arg(long, value_name = "MEMBERS")]
     pub initial_cluster: Option<String>,
     /// The token that the ids of the new cluster are derived from

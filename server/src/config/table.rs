@@ -262,10 +262,11 @@ const ROWS: &[Row] = &[
     ("max-concurrent-streams", Uint32, "4294967295", "=", Member,
      "Maximum number of concurrent HTTP/2 streams per connection."),
     ("grpc-keepalive-min-time", Duration, "5s", "=", Member,
-     "Minimum interval between a client's keepalive pings. Not on a TLS port that serves HTTP."),
-    ("grpc-keepalive-interval", Duration, "2h", "=", Member,
-     "Idle time after which the server pings a client (0: never). Not on a TLS port that serves \
+     "Minimum interval between a client's keepalive pings. Ignored on a TLS port that also serves \
       HTTP."),
+    ("grpc-keepalive-interval", Duration, "2h", "=", Member,
+     "Idle time after which the server pings a client (0: never). Ignored on a TLS port that also \
+      serves HTTP."),
     ("grpc-keepalive-timeout", Duration, "20s", "=", Member,
      "Time to wait for a ping response before closing the connection (0: no limit)."),
     ("socket-reuse-port", Bool, "false", "socket-options.reuse-port", Member,
@@ -333,8 +334,8 @@ const ROWS: &[Row] = &[
     ("max-learners", Int, "1", "=", Features,
      "Maximum number of learners in the cluster."),
     ("feature-gates", Gates, "", "=", Member,
-     "Feature gates to enable or disable, as A=true,B=false. FollowerCommit=false makes the \
-      leader commit every write first, as in etcd. The gates of etcd have no effect."),
+     "Feature gates to enable or disable, as A=true,B=false. With FollowerCommit=false, a follower \
+      never commits a write before the leader has, as in etcd. The gates of etcd have no effect."),
     ("enable-distributed-tracing", Bool, "false", "=", Tracing,
      "Export a span for each sampled call, with OTLP over gRPC."),
     ("distributed-tracing-address", Text, "localhost:4317", "=", Tracing,
@@ -344,7 +345,7 @@ const ROWS: &[Row] = &[
     ("distributed-tracing-instance-id", Text, "", "=", Tracing,
      "Instance id in traces."),
     ("distributed-tracing-sampling-rate", Int, "0", "=", Tracing,
-     "Calls sampled per million, of those that have no traceparent."),
+     "Number of calls to trace per million, among the calls without a traceparent header."),
     ("unsafe-no-fsync", Bool, "false", "=", Unsafe,
      "Same as --fsync=unsafe-no-fsync. A power loss can drop acknowledged writes."),
     ("force-new-cluster", Bool, "false", "=", Unsafe,
@@ -361,32 +362,33 @@ const ROWS: &[Row] = &[
     ("io-engine", Word(&["auto", "uring", "epoll"]), "auto", "=", Ringbolt,
      "I/O engine: uring, epoll, or auto (io_uring if available, else epoll)."),
     ("spin-us", Uint, "0", "=", Ringbolt,
-     "Microseconds that an idle shard busy-polls before it sleeps. Use only with \
-      dedicated cores."),
+     "Microseconds that an idle shard (a serving thread) busy-polls before it sleeps. Use only \
+      with dedicated cores."),
     ("shards", Uint, "0", "=", Ringbolt,
      "Number of serving threads (0: one per CPU of --cpus, or else one per keyspace and up to \
       six more, as cores and memory allow)."),
     ("cpus", Repeated, "", "=", Ringbolt,
-     "Pin each shard to one of these CPUs, in order, such as 2-5,8. All other threads run on the \
-      remaining CPUs, if there are any."),
+     "Pin each shard (serving thread) to one of these CPUs, in order, such as 2-5,8. All other \
+      threads run on the remaining CPUs, if there are any."),
     ("home-connections", Uint, "8", "=", Ringbolt,
-     "Number of connections on a keyspace's home shard above which new ones are spread across \
-      shards. With two or more shards beyond the keyspaces, the default keeps only a lone \
-      client on a Unix socket without TLS."),
+     "Number of connections that stay on a keyspace's home shard, the thread that owns its data. \
+      Further ones are spread across shards. If this flag is not set and there are at least two \
+      more shards than keyspaces, only a lone client on a Unix socket without TLS stays."),
     ("dedicated-home-shard", Bool, "false", "=", Ringbolt,
-     "Spread those connections only across the other shards, not the keyspace's home shard. \
-      With two or more shards beyond the keyspaces, that is the default."),
+     "Give a keyspace's home shard, the thread that owns its data, no connections beyond \
+      --home-connections. On by default if there are at least two more shards than keyspaces."),
     ("memory-budget", Uint, "0", "=", Ringbolt,
-     "Most memory for client requests, responses and watches, such as 512MiB, excluding the store \
-      (0: half of the free memory; without a memory limit, at most 1/4 of the RAM)."),
+     "Maximum memory for client requests, responses and watches, such as 512MiB, excluding the \
+      store (0: half of the free memory; without a memory limit, at most 1/4 of the RAM)."),
     ("share-values", Bool, "true", "=", Ringbolt,
      "Store and log a value as a patch against a similar one. Clients see no difference."),
     ("limit", Repeated, "", "=", Ringbolt,
-     "Refuse writes below a prefix that has too much; can be repeated. Format: \
+     "Refuse writes under a key prefix that exceeds a limit on its size or write rate; can be \
+      repeated. Format: \
       PREFIX[,keys=N][,bytes=SIZE][,history-bytes=SIZE][,writes-per-second=N][,keyspace=NAME]. \
       SIGHUP reads the limits of a configuration file again."),
     ("keyspace", Repeated, "", "=", Ringbolt,
-     "Serve an additional store; can be repeated. Format: \
+     "Serve an additional, separate store on its own client URLs; can be repeated. Format: \
       NAME,listen-client-urls=URLS[,KEY=VALUE...], where KEY is advertise-client-urls, fsync, \
       data-dir, wal-dir, quota-backend-bytes, auto-compaction-mode or auto-compaction-retention."),
     ("auto-promote-learners", Bool, "false", "=", Ringbolt,
@@ -397,9 +399,9 @@ const ROWS: &[Row] = &[
     ("unix-socket-owner", Text, "", "=", Ringbolt,
      "Numeric owner of Unix socket files: uid, uid:gid or :gid."),
     ("unix-allow", Repeated, "", "=", Ringbolt,
-     "Admit only these callers, the server's user and root to the clients' Unix sockets; can be \
-      repeated. Comma-separated uid=NUMBER, gid=NUMBER, user=NAME or group=NAME, each optionally \
-      followed by :ETCD_USER, as whom the caller then acts."),
+     "Restrict the Unix sockets for clients to these callers, plus the server's user and root; can \
+      be repeated. Comma-separated uid=NUMBER, gid=NUMBER, user=NAME or group=NAME, each \
+      optionally followed by :ETCD_USER to let the caller act as that etcd user."),
     ("peer-unix-allow", Repeated, "", "=", Ringbolt,
      "Admit these callers to the Unix sockets for peers, beside the server's user and root; can be \
       repeated. Comma-separated uid=NUMBER, gid=NUMBER, user=NAME or group=NAME."),

@@ -17,7 +17,7 @@ use crate::config::notice::Fields;
 /// The part of a start that refuses. `docs/reference/refusals.md` shows these comments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Checking the settings that are only checked at start.
+    /// Checking the settings, or finding the initial members of a new cluster.
     Settings,
     /// Getting threads, signal handlers or an I/O engine from the system.
     Resources,
@@ -29,11 +29,11 @@ pub enum Kind {
     DataDirectory,
     /// Matching a keyspace's directory with its WAL directory.
     WalDirectory,
-    /// Converting etcd's data directory.
+    /// Converting etcd's data directory to Ringbolt's format.
     Convert,
-    /// Binding a listener.
+    /// Binding the socket of a listen URL.
     Listen,
-    /// Opening a WAL.
+    /// Opening and reading a keyspace's write-ahead log.
     OpenWal,
     /// Loading a checkpoint or applying the WAL.
     OpenKeyspace,

@@ -27,24 +27,27 @@ const CLUSTER: &[Row] = &[
     },
     Row {
         words: &["already been bootstrapped, and runs at"],
-        cause: "An empty directory has the flags of a running member.",
+        cause: "The data directory is empty, and the flags are those of a member that is already \
+                running.",
         next: "Give the new cluster its own addresses.",
     },
     Row {
         words: &["no WAL names the peers", "none is repaired in place"],
-        cause: "The peers cannot repair this member.",
+        cause: "This member's data is damaged or incomplete, and its peers cannot repair it.",
         next: "[Replace it](../manual/accidents.md#replacing-a-member).",
     },
     Row {
         words: &["cannot link through an HTTP proxy"],
-        cause: "A proxy at a peer URL takes only HTTP.",
-        next: "Make it pass TCP through. To bypass it, use `etcdctl member update`, which needs a \
-               quorum: the flags set the peer URLs only at the first start. If a conversion was \
-               refused, start etcd until then.",
+        cause: "A proxy at a peer URL forwards only HTTP, which Ringbolt's peer protocol is not.",
+        next: "Make the proxy pass TCP through. To bypass it, change the peer URL with `etcdctl \
+               member update`, which needs a quorum: the flags set the peer URLs only at the first \
+               start. If the conversion of etcd's directory was refused, run etcd until this is \
+               fixed.",
     },
     Row {
         words: &["differs from the majority's", "cannot catch up", "has outgrown"],
-        cause: "During a move from etcd, this member has other keys, or too little room.",
+        cause: "During a move from etcd, this member's keys differ from the others', or it has too \
+                little memory or disk space.",
         next: "See [differences](../manual/moving-from-etcd.md#if-members-differ) and \
                [shortages](../manual/moving-from-etcd.md#if-the-member-runs-short).",
     },
@@ -59,68 +62,74 @@ const CLUSTER: &[Row] = &[
             "was removed from this cluster",
             "cluster ID mismatch: these flags",
         ],
-        cause: "The new member was not added, or it was added and tries to found a cluster.",
+        cause: "The new member was not added to the cluster, or it was added but its flags \
+                bootstrap a new cluster.",
         next: "Run `etcdctl member add`, unless that is done, and start with the flags that it \
                prints.",
     },
     Row {
         words: &["would split the cluster"],
-        cause: "A quorum runs, or a peer is starting, was forced, has committed more or cannot be \
-                asked over TLS.",
-        next: "Remove `--force-new-cluster`, or force the member that has committed more. Beside \
-               etcd, first check that the others have this member's keys. To give up the others' \
-               data, stop them, delete the named file and start with the flag again. A server that \
-               cannot be asked delays only the first force.",
+        cause: "`--force-new-cluster` is unsafe: a quorum is running, or a peer is starting, was \
+                itself forced, has committed more, or fails the TLS handshake.",
+        next: "Remove `--force-new-cluster`, or force the member that has committed more. If the \
+               cluster has etcd members, first check that the others have this member's keys. To \
+               give up the others' data, stop them, delete the file that the message names, and \
+               start with the flag again. A failed TLS handshake blocks only the first attempt.",
     },
     Row {
         words: &["--force-new-cluster is ignored"],
-        cause: "An earlier start had the flag too.",
-        next: "Remove it. To force again, delete the named file and restart.",
+        cause: "The flag acts only once, and an earlier start had it too.",
+        next: "Remove the flag. To force again, delete the file that the message names, and \
+               restart.",
     },
     Row {
         words: &["two processes have run as member"],
-        cause: "A copy runs beside its original, and is refused.",
+        cause: "A copy of a member's data directory runs at the same time as the original, and is \
+                refused.",
         next: "Stop the copy.",
     },
     Row {
         words: &["lacks entries that its cluster has committed"],
         cause: "The directory is an old copy.",
-        next: "Run all other voters, and it catches up.",
+        next: "Start all other voters. This member then catches up.",
     },
     Row {
         words: &["no leader is elected"],
         cause: "Too few voters run with their data.",
-        next: "Start those in `missing`. If their data is gone, [force a new \
-               cluster](../manual/cluster.md#loss-of-the-quorum).",
+        next: "Start the voters that the log line lists in `missing`. If their data is gone, \
+               [force a new cluster](../manual/cluster.md#loss-of-the-quorum).",
     },
     Row {
         words: &["this keyspace has not started"],
         cause: "The keyspace has no leader to add this member.",
-        next: "Run the other members with its `--keyspace`.",
+        next: "Run the other members with the same `--keyspace` flag.",
     },
     Row {
         words: &["the leader lacks entries"],
-        cause: "A quorum was started from old copies.",
-        next: "Choose one of the [two histories](../manual/accidents.md#two-histories).",
+        cause: "A quorum was started from old copies of the data, and lacks entries that this \
+                member has.",
+        next: "[Choose whose data to keep](../manual/accidents.md#two-histories).",
     },
     Row {
         words: &["the voters have lost entries", "were converted again"],
-        cause: "The cluster went on after a loss, or after a return to etcd.",
-        next: "Start the member again. It sets its files aside.",
+        cause: "The other members have continued after losing entries, or went back to etcd and \
+                were converted again.",
+        next: "Start the member again. It moves its outdated files aside.",
     },
     Row {
         words: &["permanently removed", "was removed from its cluster"],
-        cause: "The member was removed, or another one was forced.",
+        cause: "The member was removed, or another member was started with `--force-new-cluster`.",
         next: "Move its data directory away, run `etcdctl member add`, and start with the flags \
-               that it prints. If the force was a mistake, stop the forced member and start this \
-               one; its data is unchanged.",
+               that it prints. If `--force-new-cluster` was a mistake, stop the forced member and \
+               start this one; its data is unchanged.",
     },
 ];
 
 const DIRECTORIES: &[Row] = &[
     Row {
         words: &["has no store, but there is one in"],
-        cause: "The path is one level off, or etcd ran without `--data-dir`.",
+        cause: "The path is one directory level too high or too low, or etcd ran without \
+                `--data-dir`.",
         next: "Start with the printed path. For an empty store, run the printed `mkdir` as the \
                server's user.",
     },
@@ -141,21 +150,22 @@ const DIRECTORIES: &[Row] = &[
     },
     Row {
         words: &["from an older copy", "mixes the files of two", "is an earlier copy than its WAL"],
-        cause: "A copy was laid over the directory, or only the data directory was restored.",
+        cause: "A copy was written over existing files, or the data directory was restored without \
+                its WAL.",
         next: "Restore the data directory and a separate WAL from the same copy, into empty \
                directories.",
     },
     Row {
         words: &["A copy needs its own copy of the WAL"],
-        cause: "The directory is a copy, and names the original's WAL. Or it is the original, \
-                and a copy has run on its WAL.",
+        cause: "A data directory and its copy share one WAL: this is the copy and points to the \
+                original's WAL, or it is the original and the copy has used its WAL.",
         next: "Stop the server that last ran on this WAL, copy both of its directories, and give \
                both new paths.",
     },
     Row {
         words: &["belongs to another store"],
         cause: "The WAL or keyspace directory is paired with another data directory.",
-        next: "Correct the paths. If the other store is gone, take the printed step.",
+        next: "Correct the paths. If the other store is gone, follow the advice in the message.",
     },
     Row {
         words: &[
@@ -177,17 +187,18 @@ const DIRECTORIES: &[Row] = &[
             "is a WAL directory",
             "it holds etcd's *.wal files",
         ],
-        cause: "The directory has another use.",
+        cause: "The directory is already used for other data, such as a keyspace or a WAL.",
         next: "Choose another one. To convert etcd's store, give its `--data-dir` and `--wal-dir`.",
     },
     Row {
         words: &["that the two belong together"],
-        cause: "The records do not prove that this WAL belongs to this data directory.",
+        cause: "The server cannot verify that this WAL belongs to this data directory.",
         next: "Check both paths. If they are right, run the printed command.",
     },
     Row {
         words: &["files were set aside; bring them back"],
-        cause: "Another store has used the WAL or keyspace directory meanwhile.",
+        cause: "Another store has used the WAL or keyspace directory, and this store's files were \
+                moved aside.",
         next: "Run the printed command.",
     },
     Row {
@@ -199,8 +210,8 @@ const DIRECTORIES: &[Row] = &[
         words: &["is missing or empty, but", "no WAL found"],
         cause: "The WAL's disk is not mounted, or has died.",
         next: "Mount it. If the WAL is gone, the printed `recover` command [keeps the last \
-               checkpoint](../manual/troubleshooting.md#accepting-a-loss). Then force a new \
-               cluster, if this is the last member of one.",
+               checkpoint](../manual/troubleshooting.md#accepting-a-loss). If no other member of \
+               the cluster is left, then use `--force-new-cluster`.",
     },
     Row {
         words: &["holds a WAL … is missing or empty"],
@@ -216,16 +227,17 @@ const DIRECTORIES: &[Row] = &[
     Row {
         words: &["is older than the checkpoint"],
         cause: "The WAL is an earlier copy.",
-        next: "Start with the current WAL, or run the printed command to keep the checkpoint.",
+        next: "Start with the current WAL, or run the printed command, which keeps the checkpoint \
+               and gives up any later writes.",
     },
     Row {
         words: &["or give up what follows with", "the manifest … is missing"],
         cause: "The WAL is damaged. In a [copy of a running \
-                member](../manual/backup.md#a-copy-of-the-directory), the writes overtook the \
-                copying, or the files do not rule out damage.",
-        next: "The printed command keeps the last whole state. [Make a dry run and a copy \
-               first](../manual/troubleshooting.md#accepting-a-loss), and restore a backup if that \
-               is newer.",
+                member](../manual/backup.md#a-copy-of-the-directory), the files changed during the \
+                copying, or the server cannot rule out damage.",
+        next: "The printed command keeps the last intact state, and discards the later writes. \
+               [Make a dry run and a copy first](../manual/troubleshooting.md#accepting-a-loss), \
+               and restore a backup if that is newer.",
     },
     Row {
         words: &[
@@ -234,7 +246,7 @@ const DIRECTORIES: &[Row] = &[
             "is missing. Restore it from a copy",
         ],
         cause: "A checkpoint is damaged, or the files of the store are gone.",
-        next: "Restore a [backup](../manual/backup.md), or take another printed step.",
+        next: "Restore a [backup](../manual/backup.md), or follow other advice in the message.",
     },
     Row {
         words: &["is an outdated copy"],
@@ -255,7 +267,7 @@ const DIRECTORIES: &[Row] = &[
     },
     Row {
         words: &["this keyspace has been served"],
-        cause: "Its volume is missing on too many members.",
+        cause: "The keyspace had data, but its volume is missing on too many members.",
         next: "Mount it, or [accept the loss](../manual/accidents.md#giving-up-a-keyspaces-data).",
     },
 ];
@@ -268,7 +280,7 @@ const MACHINE: &[Row] = &[
     },
     Row {
         words: &["read-only file system"],
-        cause: "The mount or the unit forbids writes.",
+        cause: "The mount or the systemd unit forbids writes.",
         next: "Mount it for writing, or add it to the unit's `ReadWritePaths=`. If `dmesg` shows \
                errors, repair the disk first.",
     },
@@ -334,7 +346,7 @@ const MACHINE: &[Row] = &[
     },
     Row {
         words: &["has reached its limit of … segments"],
-        cause: "Too many runs ended before a checkpoint.",
+        cause: "The server stopped too many times before it had written a checkpoint.",
         next: "Replace a member of a cluster. For a single member, save a snapshot with the \
                printed command, and restore it into a new directory.",
     },
@@ -355,9 +367,10 @@ const ETCD: &[Row] = &[
     },
     Row {
         words: &["--force-new-cluster would serve"],
-        cause: "The database would be served without its WAL.",
+        cause: "etcd's database would be served without its WAL, which loses the later writes.",
         next: "Mount the WAL's disk and give etcd's `--wal-dir`, or remove the flag and replace \
-               the member. If nothing else has the data, create the named file.",
+               the member. If no other member or copy has the data, accept the loss by creating \
+               the file that the message names.",
     },
     Row {
         words: &["cannot be converted", "the log ends before"],
@@ -386,6 +399,6 @@ const ETCD: &[Row] = &[
         cause: "A peer runs an etcd that cannot be in one cluster with Ringbolt, or cannot be \
                 asked.",
         next: "Stop etcd on every member, and start Ringbolt on each. If the peer cannot be asked, \
-               start again; if that lasts, correct the peer TLS flags.",
+               start again; if the error persists, correct the peer TLS flags.",
     },
 ];

@@ -34,7 +34,7 @@ const STORE_WARNING: &str = "The directory holds a store. Keep that member's nam
 #[derive(clap::Args)]
 pub struct Options {
     /// nvme, cloud-volume, sd-card, ci-memory, latency-lab, or a TOML file. Without it, the probe
-    /// selects one of the first two, which lose no acknowledged write.
+    /// selects nvme or cloud-volume, which lose no acknowledged write.
     #[arg(long, value_name = "NAME|FILE")]
     profile: Option<String>,
     /// The file that `probe --json` has written. Without it, this machine is probed.

@@ -24,7 +24,8 @@ pub struct Options {
     /// The profile whose fsync mode and write latency are expected, as for advise.
     #[arg(long, value_name = "NAME|FILE")]
     profile: Option<String>,
-    /// Number of nodes. With --pods, holds the members, quota and memory against that plan.
+    /// Number of nodes. With --pods, checks the members, quota and memory against what the command
+    /// plan calculates for that size.
     #[arg(long, requires = "pods", value_parser = value_parser!(u64).range(1..=NODES_MAX))]
     nodes: Option<u64>,
     /// Number of pods.

@@ -39,20 +39,21 @@ pub struct Options {
     /// Looks only at the keys that start with this text.
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: std::ffi::OsString,
-    /// Number of parts that make a prefix: /registry/pods/ has two.
+    /// Number of key segments that make up a prefix: /registry/pods/ has two.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..))]
     depth: u8,
-    /// The character that ends a part of a key.
+    /// The character that separates the segments of a key.
     #[arg(long, default_value = "/", value_parser = parse_separator)]
     separator: u8,
-    /// About how much of the values to read. In a larger store, sizes are estimated from a sample.
+    /// Roughly how many bytes of values to read. In a larger store, sizes are estimated from a
+    /// sample.
     #[arg(long, value_name = "SIZE", default_value = "128MiB")]
     #[arg(value_parser = ringbolt_connect::quantity::size::bytes::<u64>)]
     read_bytes: u64,
     /// The longest time for reading keys. After it, the keys so far are reported.
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = parse_time)]
     scan_time: Duration,
-    /// How long writes are counted. 0 counts none.
+    /// How long to watch the keys, to count the writes to each prefix. 0 skips the watch.
     #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = parse_time)]
     watch_time: Duration,
 }

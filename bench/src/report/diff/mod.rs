@@ -35,7 +35,8 @@ pub struct Arguments {
     /// The report to judge.
     #[arg(value_name = "B.json")]
     after: PathBuf,
-    /// The smallest change that counts. The whole 95 % confidence interval must be beyond it.
+    /// The smallest change, in percent, that counts as a regression or an improvement. The whole 95
+    /// % confidence interval must be beyond it.
     #[arg(long, value_name = "PERCENT", default_value = "10", value_parser = percent)]
     threshold: f64,
     #[command(flatten)]

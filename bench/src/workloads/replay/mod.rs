@@ -46,28 +46,31 @@ pub struct Options {
     #[arg(value_name = "FILE", value_hint = clap::ValueHint::FilePath)]
     #[arg(value_parser = PathBufValueParser::new().try_map(|it| Outline::read(&it).map(Arc::new)))]
     outline: Arc<Outline>,
-    /// Plays the writes this many times as fast; with --search, in the first trial [default: 1, or
-    /// a speed at which that trial takes at most 10s].
+    /// Plays the writes this many times as fast; with --search, in the first trial [default: 1;
+    /// with --search a speed at which the first trial takes at most 10s].
     #[arg(long, value_name = "FACTOR", value_parser = flags::factor(REPLAY_SPEEDS))]
     speed: Option<f64>,
     /// Plays only this much of the recording, from its start.
     #[arg(long, value_parser = flags::positive_duration)]
     duration: Option<Duration>,
-    /// Number of apiservers, each with the watches and reads of kube [default: one per endpoint].
+    /// Number of apiservers, each with the same watches and reads as in the workload kube [default:
+    /// one per endpoint].
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=KUBE_APISERVERS_MAX))]
     apiservers: Option<u16>,
     /// Recorded time between two compactions, or 0 for none. They are at least a second apart at
     /// any speed. A running server is compacted only with --compact.
     #[arg(long, value_name = "DURATION", value_parser = flags::duration, default_value = "5m")]
     compaction_interval: Duration,
-    /// Finds the highest speed, to within 10 %, at which nothing fails, the writes keep --p99, and
-    /// the watch lag keeps ten times that.
+    /// Finds the highest speed, to within 10 %, at which nothing fails, the p99 of writes is within
+    /// --p99, and the watch lag is within ten times that.
     #[arg(long, visible_alias = "sweep")]
     search: bool,
-    /// The 99th percentile that the writes must keep. Implies --search [default: 50ms].
+    /// The highest p99 write latency that a trial of the search may have. Implies --search
+    /// [default: 50ms].
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     p99: Option<Duration>,
-    /// No further trial begins if it would play beyond this time. Implies --search [default: 10m].
+    /// Time limit of the search: no trial begins that would end after it. Implies --search
+    /// [default: 10m].
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     search_time: Option<Duration>,
     #[command(flatten)]

@@ -26,7 +26,8 @@ pub struct Options {
     /// ago. A time that the backups do not reach is refused
     #[arg(long, value_name = "TIME", group = "goal", value_parser = super::parse_time)]
     to_time: Option<u64>,
-    /// Restore exactly what another member's restore did, which printed this value
+    /// Restore exactly the same state as on another member. Give the value that its restore has
+    /// printed
     #[arg(long, value_name = "POINT", group = "goal")]
     to_point: Option<Point>,
     /// How far the revision jumps above the newest one in the backups. Give more if clients have

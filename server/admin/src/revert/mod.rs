@@ -74,7 +74,8 @@ pub struct Options {
     /// Make the writes. Without it, only the plan is printed
     #[arg(long)]
     apply: bool,
-    /// Also print each key that differs, and what happens to it. Without a revision, each change
+    /// Also print each key that differs, and what happens to it. Without a revision to go back to,
+    /// list every change
     #[arg(long)]
     list: bool,
     /// Print the changes or the plan as JSON, and all text to standard error
@@ -83,7 +84,7 @@ pub struct Options {
     /// Apply a plan in spite of its risks, such as a full quota, a lost volume or a missing owner
     #[arg(long)]
     force: bool,
-    /// Take back the writes of the same command, which has printed this value
+    /// Undo an applied revert. Repeat its command line, and add the value that it has printed
     #[arg(long, value_name = "POINT")]
     undo: Option<String>,
     #[command(flatten)]

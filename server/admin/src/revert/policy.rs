@@ -5,10 +5,10 @@ use ringbolt_proto::mvccpb::KeyValue;
 /// The flags that decide which keys are written. By default those are the missing ones.
 #[derive(clap::Args, Clone, Copy)]
 pub struct Policy {
-    /// Also reset the keys that have changed since then
+    /// Also reset the keys that have changed since the revision or time to go back to
     #[arg(long)]
     pub overwrite: bool,
-    /// Also delete the keys that did not exist then
+    /// Also delete the keys that did not exist at the revision or time to go back to
     #[arg(long)]
     pub delete_new: bool,
     /// Leave out the keys with a lease, such as the registrations of services

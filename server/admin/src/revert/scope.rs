@@ -28,13 +28,14 @@ const UNRELATED: [&str; 7] = [
 #[derive(clap::Args)]
 #[command(group = clap::ArgGroup::new("keys").required(true).multiple(true))]
 pub struct Scope {
-    /// Exactly this key; can be repeated. With --cert, one that names a file is --cert-key
+    /// Select exactly this key; can be repeated. With --cert, a value that names a file is taken as
+    /// --cert-key
     #[arg(long = "key", value_name = "KEY", group = "keys")]
     single_keys: Vec<OsString>,
-    /// The keys that begin with this; can be repeated
+    /// Select the keys that begin with this; can be repeated
     #[arg(long = "prefix", value_name = "PREFIX", group = "keys")]
     prefixes: Vec<OsString>,
-    /// A Kubernetes namespace with all its objects; can be repeated
+    /// Select a Kubernetes namespace with all its objects; can be repeated
     #[arg(long = "namespace", short = 'n', value_name = "NAME", group = "keys")]
     pub namespaces: Vec<String>,
     /// Leave out this key or, if it ends with a slash, the keys below it; can be repeated

@@ -24,8 +24,8 @@ const SEARCH_CLUSTER: &str = "To search the cluster's own history for later chan
 #[derive(clap::Args)]
 #[command(next_help_heading = "Source")]
 pub struct SourceOptions {
-    /// The revision to go back to. Without it or a time, the recent changes are listed, and a
-    /// snapshot serves at its newest
+    /// The revision to go back to. Without it or --to-time, the recent changes are listed; from a
+    /// snapshot, its newest revision is used
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(1..))]
     to_revision: Option<i64>,
     /// The time to go back to, such as 2027-01-15T08:00:00Z, or 10m for that long ago; only
@@ -33,11 +33,11 @@ pub struct SourceOptions {
     #[arg(long, value_name = "TIME", value_parser = backup::parse_time)]
     #[arg(conflicts_with = "to_revision")]
     pub to_time: Option<u64>,
-    /// How far back the backups are searched for changes [default: a day before their end]
+    /// How far back the backups are searched for changes [default: a day before the backups end]
     #[arg(long, value_name = "TIME", value_parser = backup::parse_time, requires = "from")]
     since: Option<u64>,
-    /// Backups in a directory or at s3://BUCKET/PREFIX, or the path of a snapshot file
-    /// [default: the cluster's history]
+    /// Where to read the old values: backups in a directory or at s3://BUCKET/PREFIX, or the path
+    /// of a snapshot file [default: the cluster's history]
     #[arg(long, value_name = "BACKUP")]
     from: Option<PathBuf>,
     /// Accept the backup or snapshot of another cluster, or of this one from before a restore

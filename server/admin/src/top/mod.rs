@@ -33,7 +33,7 @@ pub struct Options {
     /// The time that each report covers
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = parse_interval)]
     interval: Duration,
-    /// The parts of a prefix: 2 gives /registry/pods/, and 3 its namespaces
+    /// The number of key segments in a prefix: 2 gives /registry/pods/, and 3 its namespaces
     #[arg(long, value_name = "N", default_value_t = 2)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(DEPTH_MAX)))]
     depth: u32,
@@ -43,7 +43,7 @@ pub struct Options {
     /// Print this many reports and exit; 0 never exits [default: 1, or a live view on a terminal]
     #[arg(long, value_name = "N")]
     count: Option<u64>,
-    /// The prefixes and the clients in a printed report
+    /// How many prefixes and how many clients a printed report lists
     #[arg(long, value_name = "N", default_value_t = 10)]
     rows: usize,
     /// Print each report as one line of JSON

@@ -39,10 +39,11 @@ pub struct ConnectionOptions {
     /// The domain whose SRV records list the members, in place of --endpoints
     #[arg(long, short = 'd', value_name = "DOMAIN")]
     discovery_srv: Option<String>,
-    /// The suffix of the service names in those records
+    /// The suffix of the SRV service names that --discovery-srv looks up
     #[arg(long, value_name = "NAME")]
     discovery_srv_name: Option<String>,
-    /// With false, only members with TLS and a certificate for that domain are used [default: true]
+    /// With false, --discovery-srv uses only members with TLS and a certificate for its domain
+    /// [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = boolean_or::<true>)]
     insecure_discovery: Option<bool>,
@@ -63,7 +64,7 @@ pub struct ConnectionOptions {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true", value_parser = boolean_or::<true>)]
     insecure_transport: Option<bool>,
-    /// The user to log in as. Without a password, that is read from standard input
+    /// The user to log in as. If no password is given, it is read from standard input
     #[arg(long, value_name = "NAME[:PASSWORD]")]
     user: Option<String>,
     /// The user's password. Prefer ETCDCTL_PASSWORD, which other users cannot see
@@ -72,17 +73,17 @@ pub struct ConnectionOptions {
     /// A JWT to send instead of logging in. It is not renewed
     #[arg(long, value_name = "TOKEN")]
     auth_jwt_token: Option<String>,
-    /// The time limit for connecting [default: 2s for backups, 3s for benchmarks,
-    /// --command-timeout for a check]
+    /// The time limit for connecting [default: 2s; 3s for benchmarks, --command-timeout for the
+    /// health checks of status, top and check]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     dial_timeout: Option<Duration>,
     /// How long to wait for a response [default: 5s; 10s for benchmarks, 30s for load]
     #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
     command_timeout: Option<Duration>,
-    /// The silence after which a backup pings a member; at least 10s [default: 10s]
+    /// The idle time after which the backup commands ping a member; at least 10s [default: 10s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     keepalive_time: Option<Duration>,
-    /// How long a backup waits for the answer to a ping [default: 6s]
+    /// How long the backup commands wait for the answer to a keepalive ping [default: 6s]
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     keepalive_timeout: Option<Duration>,
     /// Has no effect

@@ -70,7 +70,7 @@ fn spans(out: &mut Exposition) {
 }
 
 fn fullness(out: &mut Exposition, ratios: &[(Resource, f64)]) {
-    let help = "The used part of the quota, the memory and the disk. Writes are refused from 1.";
+    let help = "Used fraction of the quota, the memory or the disk. At 1, writes are refused.";
     for (resource, ratio) in ratios {
         let labels = [("resource", resource.as_str())];
         out.value(Kind::Gauge, "ringbolt_fullness_ratio", help, &labels, *ratio);
@@ -206,7 +206,8 @@ fn raft(out: &mut Exposition, metrics: &Metrics, status: &Status, peers: &[PeerS
     let name = "etcd_server_learner_promote_successes";
     counter(out, name, "Learners this leader promoted.", status.learners_promoted);
     for (reason, count) in metrics.refused_promotions.borrow().iter() {
-        let (name, help) = ("etcd_server_learner_promote_failures", "Refused promotions.");
+        let (name, help) =
+            ("etcd_server_learner_promote_failures", "Refused promotions of a learner.");
         out.value(Kind::Counter, name, help, &[("Reason", reason)], float(*count));
     }
     let name = "etcd_server_read_indexes_failed_total";
@@ -218,7 +219,8 @@ fn raft(out: &mut Exposition, metrics: &Metrics, status: &Status, peers: &[PeerS
     let is_receiving = peers.iter().any(|peer| peer.is_receiving_snapshot);
     gauge(out, name, "1 while a leader's snapshot is received.", flag(is_receiving));
     let name = "ringbolt_snapshots_installed_total";
-    counter(out, name, "Snapshots that replaced the state.", status.snapshots_installed);
+    let help = "Received snapshots that replaced this member's state.";
+    counter(out, name, help, status.snapshots_installed);
     let help = "1 while this member may have lost entries and does not vote.";
     gauge(out, "ringbolt_member_recovering", help, flag(status.is_recovering));
     history(out, status);
@@ -226,21 +228,25 @@ fn raft(out: &mut Exposition, metrics: &Metrics, status: &Status, peers: &[PeerS
 
 fn history(out: &mut Exposition, status: &Status) {
     if let Some(history) = status.history {
-        let (id, help) = (history.id.to_string(), "The history that this member belongs to.");
+        let id = history.id.to_string();
+        let help = "The id and origin of this member's history: the line of committed entries \
+                    since the cluster was founded, restored, forced or otherwise begun anew.";
         let labels = [("id", id.as_str()), ("origin", history.origin.name())];
         out.value(Kind::Gauge, "ringbolt_history_info", help, &labels, 1.0);
     }
-    let help = "Peers of another history that were heard in the last ten seconds.";
+    let help = "Peers heard in the last ten seconds whose log belongs to another history than this \
+                member's, such as after a forced new cluster.";
     gauge(out, "ringbolt_history_conflicts", help, float(status.conflicts as u64));
-    let help = "Size of the files that this member has given up and not deleted.";
+    let help = "Size of the old data files that this member has moved aside, not deleted.";
     gauge(out, "ringbolt_set_aside_bytes", help, float(status.set_aside_bytes));
-    let (help, mixed) = ("Whether etcd can be a member.", status.mixed.unwrap_or_default());
+    let mixed = status.mixed.unwrap_or_default();
+    let help = "1 during a move from etcd, while the cluster may have etcd members.";
     gauge(out, "ringbolt_mixed", help, float(status.mixed.is_some().into()));
     let help = "Members that ran etcd when they were last heard.";
     gauge(out, "ringbolt_mixed_etcd_members", help, float(mixed.etcd_members as u64));
     let help = "Members whose keys differed from this member's when they were last compared.";
     gauge(out, "ringbolt_mixed_differing_members", help, float(mixed.differing_members as u64));
-    let help = "The last revision at which this member has had the hash of an etcd member.";
+    let help = "The last revision at which this member's hash matched an etcd member's.";
     gauge(out, "ringbolt_mixed_equal_revision", help, float(mixed.equal_revision.0.unsigned_abs()));
 }
 
@@ -265,8 +271,9 @@ fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     gauge(out, "ringbolt_store_logical_bytes", help, size);
     let help = "Size of the store in memory, with similar values as patches.";
     gauge(out, "ringbolt_store_stored_bytes", help, float(status.stored_bytes));
-    gauge(out, "ringbolt_store_bases", "Values that patches refer to.", float(status.bases_count));
-    let help = "Applied entries that held a patch in place of a value.";
+    let help = "Base values, against which similar values are stored as patches.";
+    gauge(out, "ringbolt_store_bases", help, float(status.bases_count));
+    let help = "Applied entries whose value was logged as a patch against a similar value.";
     counter(out, "ringbolt_patched_entries_total", help, status.patched_entries);
     let help = "Always 0, because a read opens no transaction.";
     gauge(out, "etcd_mvcc_db_open_read_transactions", help, 0.0);
@@ -309,7 +316,7 @@ fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     gauge(out, "ringbolt_directory_gone", help, flag(status.is_directory_gone));
     let help = "For how long work has waited for the disk without any progress.";
     gauge(out, "ringbolt_disk_stall_seconds", help, status.disk_stall.as_secs_f64());
-    let help = "Hand-overs that this leader began because its disk hung or was full.";
+    let help = "Leadership transfers that this member began because its disk hung or was full.";
     counter(out, "ringbolt_disk_hand_overs_total", help, status.disk_hand_overs);
     wal(out, status);
 }
@@ -330,7 +337,7 @@ fn wal(out: &mut Exposition, status: &Status) {
         ),
         (
             "ringbolt_log_durable_lag_appends",
-            "Appends that are not acknowledged yet.",
+            "Appends that the WAL has not yet acknowledged.",
             float(log.durable_lag),
         ),
         (
@@ -476,16 +483,17 @@ fn client_usage(out: &mut Exposition, metrics: &Metrics) {
     let size = |number: usize| float(u64::try_from(number).unwrap_or(u64::MAX));
     let rows = [("home", usage.connections_home), ("other shards", usage.connections_remote)];
     for (place, number) in rows {
-        let help = "Connections of the keyspace, on its home shard and on other shards.";
+        let help = "Connections, on the thread that owns the keyspace (home) and on other threads.";
         let labels = [("place", place)];
         out.value(Kind::Gauge, "ringbolt_connections", help, &labels, size(number));
     }
     let help = "The memory budget of the process, which all keyspaces share.";
     gauge(out, "ringbolt_memory_budget_bytes", help, size(usage.budget_bytes));
-    let help = "Fill of the memory budget by calls, or by watchers; large calls wait from 0.5.";
+    let help = "Fraction of the memory budget that is used by calls or by watchers, whichever is \
+                higher. At 0.5 and above, large calls wait.";
     gauge(out, "ringbolt_memory_fullest_ratio", help, usage.fill_ratio);
     for (refusal, name) in REFUSALS {
-        let help = "Refusals with which the process has protected itself from clients, by kind.";
+        let help = "Times that the process refused a client to protect itself, by kind.";
         let count = float(refusal.count());
         out.value(Kind::Counter, "ringbolt_refusals_total", help, &[("kind", name)], count);
     }

@@ -37,13 +37,13 @@ pub(super) fn write(out: &mut Exposition) {
     for (shard, times) in shards {
         for (class, time) in times.classes() {
             let name = "ringbolt_executor_busy_seconds_total";
-            let help = "Time in which a shard ran tasks, by their class.";
+            let help = "Time that each shard (serving thread) spent running tasks, by task class.";
             let labels = [("class", class), ("shard", &shard.to_string())];
             out.value(Kind::Counter, name, help, &labels, time.as_secs_f64());
             passes.sum += time.as_secs_f64();
         }
         passes.counts.iter_mut().zip(times.passes()).for_each(|(total, count)| *total += count);
     }
-    let help = "Time for which any shard ran tasks without looking for new requests.";
+    let help = "Time that a serving thread ran tasks between two polls for new requests.";
     out.histogram("ringbolt_executor_pass_duration_seconds", help, &[], passes);
 }

@@ -81,7 +81,7 @@ fn connection(out: &mut Exposition, local: MemberId, peer: &PeerStatus) {
     out.value(Kind::Gauge, name, help, &labels, float(peer.is_connected.into()));
     let (name, help) = ("etcd_network_disconnected_peers_total", "Lost connections to a peer.");
     out.value(Kind::Counter, name, help, &labels, float(peer.disconnects));
-    let help = "By how much a peer's clock is at least ahead, or behind if negative. It is 0 \
+    let help = "Lower bound on how far a peer's clock is ahead, or behind if negative. It is 0 \
                 unless the clocks have differed by more than a second for some time.";
     out.value(Kind::Gauge, "ringbolt_peer_clock_drift_seconds", help, &labels, peer.clock_drift_s);
     if let Some(lag) = peer.lag {
@@ -112,7 +112,11 @@ fn received(out: &mut Exposition, peer: &PeerStatus, bytes: u64) {
     let failed_snapshots = peer.snapshot_receive_failures;
     for (name, help, count) in [
         ("etcd_network_peer_received_bytes_total", "Bytes from a peer.", bytes),
-        ("etcd_network_peer_received_failures_total", "Failed receives.", peer.receive_failures),
+        (
+            "etcd_network_peer_received_failures_total",
+            "Failed receives from a peer.",
+            peer.receive_failures,
+        ),
         ("etcd_network_snapshot_receive_success", "Snapshots received.", peer.snapshots_received),
         ("etcd_network_snapshot_receive_failures", "Snapshots not received.", failed_snapshots),
     ] {

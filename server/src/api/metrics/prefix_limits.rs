@@ -27,8 +27,8 @@ pub struct LimitUse {
 pub(super) fn write(out: &mut Exposition, limits: &[LimitUse]) {
     type Values = fn(&LimitUse) -> [Option<u64>; RESOURCES.len()];
     let families: [(Kind, _, _, Values); 3] = [
-        (Kind::Gauge, "ringbolt_limit", "The settings of --limit.", |it| it.maxima),
-        (Kind::Gauge, "ringbolt_limit_used", "The keys and bytes below a limited prefix.", |it| {
+        (Kind::Gauge, "ringbolt_limit", "Maxima set with --limit.", |it| it.maxima),
+        (Kind::Gauge, "ringbolt_limit_used", "Keys and bytes under a --limit prefix.", |it| {
             [Some(it.keys), Some(it.bytes), Some(it.history_bytes), None]
         }),
         (Kind::Counter, "ringbolt_limit_refused_total", "Writes that a limit has refused.", |it| {

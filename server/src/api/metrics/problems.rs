@@ -57,7 +57,8 @@ pub(super) fn write(
 
 /// Writes one series for each other keyspace of the process that has a problem.
 pub(super) fn write_keyspaces(out: &mut Exposition, problems: &[(String, &str)]) {
-    let help = "On the keyspace default, each other keyspace that is not ready or is out of space.";
+    let help = "1 for each additional keyspace that is not ready or is out of space. Only the \
+                keyspace named default reports this.";
     for (keyspace, cause) in problems {
         let labels = [("cause", *cause), ("keyspace", keyspace)];
         out.value(Kind::Gauge, "ringbolt_keyspace_problem", help, &labels, 1.0);

@@ -64,7 +64,8 @@ impl RequestStages {
 
     pub(super) fn write(&self, out: &mut Exposition) {
         let name = "ringbolt_request_stage_duration_seconds";
-        let help = "Time of a request from socket to socket, by stage. The stages add up to total.";
+        let help = "Time from reading a request to writing its response, by stage. The stage named \
+                    total is the sum of the others.";
         let bounds: [f64; BOUNDS_COUNT] =
             std::array::from_fn(|index| float(FIRST_BOUND_NS << index) / NANOS_PER_SECOND);
         let (read, write) = (self.read.borrow(), self.write.borrow());

@@ -61,7 +61,7 @@ pub(super) fn recover() -> Command {
         .require_equals(true)
         .value_name("DIR")
         .value_hint(ValueHint::DirPath)
-        .help("Its separate WAL directory, if that is not where the server last had it.");
+        .help("The keyspace's separate WAL directory, if it has moved since the server last ran.");
     let fsync = option("fsync")
         .require_equals(true)
         .value_name("MODE")

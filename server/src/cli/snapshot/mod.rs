@@ -38,7 +38,7 @@ const EXIT_BAD_ARGUMENTS: u8 = 128;
 struct Arguments {
     #[command(subcommand)]
     action: Option<Action>,
-    /// The format of status: simple, json, table or fields.
+    /// The output format of snapshot status: simple, json, table or fields.
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "simple")]
     #[arg(value_hint = ValueHint::Other)]
     write_out: String,

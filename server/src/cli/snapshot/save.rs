@@ -40,13 +40,13 @@ pub(super) struct Options {
     /// The data directory; its server must be stopped. For a running one, use etcdctl.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     data_dir: PathBuf,
-    /// The server's --wal-dir, if it is not where the server last had it.
+    /// The server's --wal-dir, if the WAL has moved since the server last ran.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     wal_dir: Option<PathBuf>,
     /// The name of the keyspace, or the path of one that has its own data-dir.
     #[arg(long, value_name = "NAME", default_value = DEFAULT_NAME, value_hint = ValueHint::Other)]
     keyspace: PathBuf,
-    /// Save the last whole state, even if the WAL is damaged or lost. The store is not changed.
+    /// Save the last intact state, even if the WAL is damaged or lost. The store is not changed.
     #[arg(long)]
     accept_loss: bool,
 }

@@ -40,7 +40,7 @@ pub struct Arguments {
     /// The --etcd-prefix of kube-apiserver. Built-in resources are recognized only below it.
     #[arg(long, value_name = "PREFIX", default_value = "/registry")]
     etcd_prefix: String,
-    /// The most MB per second that the listing reads.
+    /// Limits the initial listing of the keys to this many MB per second.
     #[arg(long, value_name = "MB", default_value_t = 20, value_parser = list_rate)]
     list_rate: u32,
     #[command(flatten)]

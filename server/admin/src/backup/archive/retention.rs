@@ -48,8 +48,8 @@ pub struct Retention {
     /// Keep the log between older full backups for this long, such as 0s, 36h or 7d [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     pub keep_log: Option<Duration>,
-    /// Keep the last state with keys from before only the newest N losses and new histories
-    /// [default: before all]
+    /// Keep the last non-empty state before only the newest N resets. A reset is a loss of writes
+    /// or a new store, such as after a restore [default: all]
     #[arg(long, value_name = "N")]
     pub keep_resets: Option<usize>,
 }

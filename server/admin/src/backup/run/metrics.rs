@@ -125,7 +125,7 @@ impl Metrics {
             gauge("ringbolt_backup_log_timestamp_seconds", help, seconds(values.log.time));
             let help = "The newest revision that can be restored.";
             gauge("ringbolt_backup_log_revision", help, signed(values.log.revision));
-            let help = "The value of --max-lag.";
+            let help = "The value of --max-lag: the time within which a write should be backed up.";
             gauge("ringbolt_backup_max_lag_seconds", help, self.max_lag.as_secs_f64());
         }
         let mut counter = |name, help, label, count| {
@@ -133,16 +133,19 @@ impl Metrics {
         };
         for (kind, Written { count, bytes }) in [("full", values.fulls), ("log", values.segments)] {
             let label = ("kind", kind);
-            counter("ringbolt_backup_written_objects_total", "Objects stored.", label, count);
-            counter("ringbolt_backup_written_bytes_total", "Bytes stored.", label, bytes);
+            let help = "Backup objects written.";
+            counter("ringbolt_backup_written_objects_total", help, label, count);
+            let help = "Bytes written to backups.";
+            counter("ringbolt_backup_written_bytes_total", help, label, bytes);
         }
         let Values { poll_errors, full_errors, prune_errors, gaps, forks, .. } = values;
         for (name, count) in [("poll", poll_errors), ("full", full_errors), ("prune", prune_errors)]
         {
-            counter("ringbolt_backup_errors_total", "Failed attempts.", ("operation", name), count);
+            let help = "Failed polls, full backups and prunings.";
+            counter("ringbolt_backup_errors_total", help, ("operation", name), count);
         }
         for (reason, count) in [("gap", gaps), ("fork", forks)] {
-            let help = "Times that the log could not be continued, and a full backup was needed.";
+            let help = "Breaks in the backed-up log of writes. Each needs a new full backup.";
             counter("ringbolt_backup_log_breaks_total", help, ("reason", reason), count);
         }
         out.text()

@@ -51,7 +51,7 @@ pub struct Options {
     /// Where to store the backups: a directory, file:///PATH or s3://BUCKET/PREFIX
     #[arg(long, value_name = "LOCATION")]
     to: String,
-    /// The time within which a write reaches the store
+    /// The time within which a write to the cluster should reach the backup location
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = positive_duration)]
     max_lag: Duration,
     /// The time between two full backups
@@ -60,7 +60,7 @@ pub struct Options {
     /// When to take full backups, as a cron expression in local time, such as "30 2 * * *"
     #[arg(long, value_name = "CRON", conflicts_with = "full_interval")]
     schedule: Option<String>,
-    /// Ship the log, take one full backup, and exit
+    /// Back up the log of writes, take one full backup, and exit
     #[arg(long, conflicts_with_all = ["schedule", "full_interval", "max_lag"])]
     once: bool,
     /// Serve /metrics and /healthz over HTTP, without authentication

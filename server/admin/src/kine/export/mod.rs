@@ -25,7 +25,7 @@ pub struct Options {
     /// The data directory of a stopped member
     #[arg(long, value_name = "DIR", group = "source")]
     data_dir: Option<PathBuf>,
-    /// The server's --wal-dir, if it is not where the server last had it
+    /// The server's --wal-dir, if the WAL has moved since the server last ran
     #[arg(long, value_name = "DIR", conflicts_with = "snapshot")]
     wal_dir: Option<PathBuf>,
     /// A file from `etcdctl snapshot save`, of Ringbolt or of etcd. A compressed one is unpacked in

@@ -46,7 +46,8 @@ pub struct StoreOptions {
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "true")]
     pub s3_checksum: Option<bool>,
-    /// Without credentials in the variables, ask the metadata service of the instance or container
+    /// If the environment has no S3 credentials, get them from the metadata service of the instance
+    /// or container
     #[arg(long)]
     pub s3_instance_credentials: bool,
 }
