@@ -45,7 +45,8 @@ pub struct Retention {
     /// Like --thin, with one full backup for each of the last N weeks [default: 4]
     #[arg(long, value_name = "N")]
     pub keep_weekly: Option<usize>,
-    /// Keep the log between older full backups for this long, such as 0s, 36h or 7d [default: 24h]
+    /// Keep the log of writes for this long, such as 0s, 36h or 7d, even where a newer full backup
+    /// exists [default: 24h]
     #[arg(long, value_name = "DURATION", value_parser = quantity::duration)]
     pub keep_log: Option<Duration>,
     /// Keep the last non-empty state before only the newest N resets. A reset is a loss of writes
