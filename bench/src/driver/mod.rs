@@ -22,7 +22,7 @@ pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted,
 pub use keys::{KeyOptions, Keys, delete_prefix, prefix_end};
 pub use pacer::Pacer;
 pub use pool::{Pool, PreciseTimers, Reply, Stream, call_all};
-pub use recorder::{Length, Recorder};
+pub use recorder::{Length, Recorder, STORE_FULL};
 pub use scheduling::set_scheduling;
 pub use stages::version;
 

@@ -15,6 +15,10 @@ use crate::client::{Status, Target};
 use crate::limits::{INTERVAL_MIN, INTERVALS, RECORDED_US_MAX};
 use crate::report::model::{Failures, Interval, Operation, Run};
 
+/// The kind of the errors that a full store causes. A search ends at such an error, because the
+/// store does not recover from it.
+pub const STORE_FULL: io::ErrorKind = io::ErrorKind::QuotaExceeded;
+
 const PROGRESS_STEPS: u64 = 1000;
 
 /// How long a run is expected to take.
@@ -37,7 +41,7 @@ pub struct Recorder {
     interval_start: Instant,
     interval: Duration,
     /// Why the run must end.
-    fatal: Option<String>,
+    fatal: Option<(io::ErrorKind, String)>,
     usage: Usage,
     stages: Option<Stages>,
     bar: Option<ProgressBar>,
@@ -132,10 +136,11 @@ impl Recorder {
         let is_hopeless = status.is_permanent() && track.operation.latency_us.is_empty();
         let has_only_failed = track.failing.get_or_insert_with(Instant::now).elapsed() > timeout;
         if status.is_store_full() {
-            self.end(format!(
+            let cause = format!(
                 "the store is full ({status}); compact and defragment it and run `etcdctl alarm \
                  disarm`, or raise --quota-backend-bytes"
-            ));
+            );
+            self.fatal.get_or_insert((STORE_FULL, cause));
         } else if is_hopeless {
             let needs_user = status.message.ends_with("user name is empty");
             let advice = if needs_user { "; give one with --user" } else { "" };
@@ -152,7 +157,7 @@ impl Recorder {
 
     /// Makes the next [`Recorder::tick`] end the run, unless there is an earlier cause.
     pub fn end(&mut self, cause: String) {
-        self.fatal.get_or_insert(cause);
+        self.fatal.get_or_insert((io::ErrorKind::Other, cause));
     }
 
     /// In an open loop, records that the client sent at `sent` what it could have sent at `ready`.
@@ -165,7 +170,7 @@ impl Recorder {
     pub fn tick(&mut self, now: Instant) -> io::Result<()> {
         self.advance(now);
         check_interrupt()?;
-        self.fatal.clone().map_or(Ok(()), |cause| Err(io::Error::other(cause)))
+        self.fatal.clone().map_or(Ok(()), |(kind, cause)| Err(io::Error::new(kind, cause)))
     }
 
     /// Says why the client has been the bottleneck so far, if it has.
@@ -278,6 +283,7 @@ mod tests {
             recorder.failure(0, &status);
             let error = recorder.tick(recorder.start()).expect_err("it ends");
             assert!(error.to_string().contains(&status.message));
+            assert_eq!(error.kind() == STORE_FULL, status.is_store_full());
         }
     }
 }

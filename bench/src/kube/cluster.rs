@@ -14,7 +14,7 @@ use super::requests::Registry;
 use super::schedule::Ids;
 use super::writer::Writer;
 use crate::client::{Code, Target, method};
-use crate::driver::{Keys, call_all, check_interrupt, delete_prefix, progress};
+use crate::driver::{Keys, STORE_FULL, call_all, check_interrupt, delete_prefix, progress};
 use crate::limits::{
     DRAIN_TIME_MAX, KUBE_FILL_CALLS, KUBE_FILL_LATENCY, KUBE_FILL_PASSES_MAX, POLL_TIME_MAX,
 };
@@ -143,15 +143,16 @@ impl<'a> Cluster<'a> {
                 bar.inc(1);
             }
             if let Some(status) = failure {
-                return Err(io::Error::other(if status.is_store_full() {
-                    format!(
+                return Err(if status.is_store_full() {
+                    let text = format!(
                         "the store is full before the measurement ({status}); free it with \
                          `etcdctl compact`, `defrag` and `alarm disarm`, then lower --nodes, \
                          --pods or --events, or raise --quota-backend-bytes"
-                    )
+                    );
+                    io::Error::new(STORE_FULL, text)
                 } else {
-                    format!("a write before the measurement failed: {status}")
-                }));
+                    io::Error::other(format!("a write before the measurement failed: {status}"))
+                });
             }
         }
         Ok(true)

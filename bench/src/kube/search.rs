@@ -13,7 +13,7 @@ use super::traffic::{Trial, WATCH_LAG, WRITE, revision};
 use super::trial::{self, Plan};
 use crate::client::{Status, Target, method};
 use crate::driver::quota::FILL_SHARE_MAX;
-use crate::driver::{Bracket, check_interrupt, float, pause, whole};
+use crate::driver::{Bracket, STORE_FULL, check_interrupt, float, pause, whole};
 use crate::limits::{KUBE_COMPACTION_TIME_MAX, KUBE_NODES_MAX, KUBE_SETTLE_TIME};
 use crate::report::model::{Better, Figure, RAISE_P99, Run, Step};
 
@@ -119,7 +119,7 @@ impl Search<'_, '_> {
         if self.steps.iter().all(|step| step.offered < nodes) {
             self.set_ceiling(plan, &trial);
         }
-        let (step, error) = (judge(&trial, nodes, self.p99), trial.run.error.clone());
+        let (step, error) = (judge(&trial, nodes, self.p99), trial.error());
         if error.is_none() {
             self.bracket.record(nodes, step.missed.is_none());
         }
@@ -128,7 +128,7 @@ impl Search<'_, '_> {
             Some(_) => drop(self.missed.insert(nodes, trial)),
         }
         self.steps.push(step);
-        error.map_or(Ok(true), |error| Err(io::Error::other(error)))
+        error.map_or(Ok(true), Err)
     }
 
     /// Keeps later trials from filling the quota or this machine's memory, by extrapolation from
@@ -179,7 +179,7 @@ impl Search<'_, '_> {
         // server has recovered.
         let has_result = || held.is_some() && has_recovered(self.cluster);
         run.error = match ending {
-            Err(error) if !error.to_string().contains("store is full") && has_result() => None,
+            Err(error) if error.kind() != STORE_FULL && has_result() => None,
             Err(error) => Some(error.to_string()),
             Ok(_) if held.is_some() => None,
             Ok(true) => Some(format!("not even one node is held; see the steps, or {RAISE_P99}")),

@@ -91,6 +91,8 @@ pub struct Finished {
 pub struct Trial {
     /// The figures. Its error is one that also ends a search.
     pub run: Run,
+    /// The kind of that error. The run has only its text.
+    error_kind: Option<io::ErrorKind>,
     /// Why the trial was given up, although the server still works.
     pub overload: Option<String>,
     /// Why the client was the bottleneck, if it was.
@@ -99,6 +101,13 @@ pub struct Trial {
     pub peak: Option<StatusResponse>,
     /// The leases that the periodic calls were granted.
     pub leases: Vec<i64>,
+}
+
+impl Trial {
+    /// Returns the error that has ended the trial early.
+    pub fn error(&self) -> Option<io::Error> {
+        Some(io::Error::new(self.error_kind?, self.run.error.clone()?))
+    }
 }
 
 impl Traffic<'_> {
@@ -150,6 +159,7 @@ impl Traffic<'_> {
         run.error = ending.as_ref().err().map(io::Error::to_string);
         Ok(Trial {
             run,
+            error_kind: ending.as_ref().err().map(io::Error::kind),
             overload: ending.ok().flatten(),
             saturation,
             peak,

@@ -39,8 +39,8 @@ pub fn warm_up(cluster: &mut Cluster, plan: Plan) -> io::Result<()> {
         Timing { duration, compaction_interval, full_list_interval, p99: None, ..plan.timing };
     let mut unobserved = cluster.target.clone();
     unobserved.observer = None;
-    if let Some(error) = send(&unobserved, cluster, Plan { timing, ..plan })?.run.error {
-        return Err(io::Error::other(format!("the warm-up failed: {error}")));
+    if let Some(error) = send(&unobserved, cluster, Plan { timing, ..plan })?.error() {
+        return Err(io::Error::new(error.kind(), format!("the warm-up failed: {error}")));
     }
     // The replacement of a pod may be half done.
     cluster.resize(plan.size, None).map(drop)

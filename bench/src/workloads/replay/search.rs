@@ -2,10 +2,11 @@
 //! writes on newly stored keys.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::time::{Duration, Instant};
 
 use super::Replay;
-use crate::driver::{Bracket, float, whole};
+use crate::driver::{Bracket, STORE_FULL, float, whole};
 use crate::kube::judge;
 use crate::limits::REPLAY_SPEEDS;
 use crate::report::model::{Better, Figure, Run, Step};
@@ -36,8 +37,8 @@ pub fn run(replay: &mut Replay, p99: Duration, time: Duration) -> Run {
                 let step = Step { unit: UNIT.to_owned(), ..judge(&trial, percent, p99) };
                 // If the server has stalled under the load but recovers, that is only a failed
                 // trial and no error.
-                let is_final = |it: &String| it.contains("store is full") || !replay.can_go_on();
-                error = trial.run.error.clone().filter(is_final);
+                let is_final = |it: &io::Error| it.kind() == STORE_FULL || !replay.can_go_on();
+                error = trial.error().filter(is_final).map(|it| it.to_string());
                 if error.is_none() {
                     bracket.record(percent, step.missed.is_none());
                 }
