@@ -16,7 +16,9 @@ pub enum CallError {
     Gone(String),
     /// The backup's log is not the cluster's history.
     Forked(String),
-    /// The server lacks the service, or rejects the caller or the request. A retry cannot help.
+    /// The server lacks the service, so it is etcd or an older Ringbolt. A retry cannot help.
+    Unserved(String),
+    /// The server rejects the caller or the request. A retry cannot help.
     Refused(String),
     /// A retry may succeed.
     Failed(String),
@@ -41,15 +43,15 @@ impl CallError {
         };
         match status.code() {
             Code::FailedPrecondition if is_finish => CallError::Refused(text),
-            Code::Unimplemented if is_finish => CallError::Refused(format!(
+            Code::Unimplemented if is_finish => CallError::Unserved(format!(
                 "not every member runs Ringbolt: {endpoint} is etcd, or an older Ringbolt"
             )),
             Code::OutOfRange => CallError::Gone(text),
             Code::Aborted => CallError::Forked(text),
-            Code::Unimplemented if !is_backup => CallError::Refused(format!(
+            Code::Unimplemented if !is_backup => CallError::Unserved(format!(
                 "{endpoint} does not tell who loads it, so it is etcd or an older Ringbolt"
             )),
-            Code::Unimplemented => CallError::Refused(format!(
+            Code::Unimplemented => CallError::Unserved(format!(
                 "{endpoint} has no backup service, so it is etcd or an older Ringbolt; back up one \
                  endpoint with: etcdctl snapshot save"
             )),
@@ -82,6 +84,7 @@ impl fmt::Display for CallError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (CallError::Gone(text)
         | CallError::Forked(text)
+        | CallError::Unserved(text)
         | CallError::Refused(text)
         | CallError::Failed(text)) = self;
         formatter.write_str(text)

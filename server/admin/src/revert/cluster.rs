@@ -165,7 +165,7 @@ impl Cluster {
     /// Whether the member lacks Ringbolt's own services.
     pub fn is_etcd(&self) -> bool {
         let answer = self.runtime.block_on(self.member().top(Default::default(), RETRY_PAUSE));
-        matches!(answer, Err(CallError::Refused(text)) if text.contains("it is etcd"))
+        matches!(answer, Err(CallError::Unserved(_)))
     }
 
     /// What is left of the quota, if the member tells.

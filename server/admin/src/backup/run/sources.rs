@@ -88,7 +88,9 @@ impl Sources {
         }
         let errors = Vec::from_iter(answers.into_iter().filter_map(Result::err));
         let text = Vec::from_iter(errors.iter().map(CallError::to_string)).join(" | ");
-        let all_refuse = errors.iter().all(|error| matches!(error, CallError::Refused(_)));
+        let all_refuse = errors
+            .iter()
+            .all(|error| matches!(error, CallError::Unserved(_) | CallError::Refused(_)));
         Err(if all_refuse { CallError::Refused(text) } else { CallError::Failed(text) })
     }
 
