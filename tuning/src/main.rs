@@ -15,10 +15,11 @@ mod profile;
 mod sizing;
 mod text;
 
+use std::error::Error;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use ringbolt_connect::flags::{HALF_A_KEY_PAIR, subcommands_first};
+use ringbolt_connect::flags::{SettingsError, subcommands_first};
 use ringbolt_connect::manual::{Shell, print_completion, print_man_page};
 use ringbolt_io::error_text;
 use ringbolt_io::password::hide_in_urls;
@@ -65,25 +66,27 @@ fn main() -> ExitCode {
         }
         Err(error) => error.exit(),
     };
-    let result = match arguments.command {
-        Command::Probe(options) => probe::run(&options),
-        Command::Advise(options) => advise::run(&options),
-        Command::Plan(options) => plan::run(&options),
-        Command::Check(options) => check::run(&options),
-        Command::Completion { shell } => {
-            print_completion(Arguments::command(), shell).map_err(|error| error_text(&error))
-        }
-        Command::Man => print_man_page(&Arguments::command()).map_err(|error| error_text(&error)),
-    };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            output::log(&error);
-            // `--cert` without `--key`, or the reverse, is a usage error. clap cannot find it,
-            // because a variable may give the other half.
-            if error == HALF_A_KEY_PAIR { ExitCode::from(2) } else { ExitCode::FAILURE }
-        }
+    let Err(error) = run(arguments.command) else { return ExitCode::SUCCESS };
+    output::log(&error.to_string());
+    match error.downcast_ref() {
+        // clap cannot find this usage error, because a variable may give the other half.
+        Some(SettingsError::HalfAKeyPair) => ExitCode::from(2),
+        _ => ExitCode::FAILURE,
     }
+}
+
+fn run(command: Command) -> Result<(), Box<dyn Error>> {
+    match command {
+        Command::Probe(options) => probe::run(&options)?,
+        Command::Advise(options) => advise::run(&options)?,
+        Command::Plan(options) => plan::run(&options)?,
+        Command::Check(options) => check::run(&options)?,
+        Command::Completion { shell } => {
+            print_completion(Arguments::command(), shell).map_err(|error| error_text(&error))?;
+        }
+        Command::Man => print_man_page(&Arguments::command()).map_err(|it| error_text(&it))?,
+    }
+    Ok(())
 }
 
 #[cfg(test)]

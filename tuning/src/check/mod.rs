@@ -5,6 +5,8 @@ mod prefixes;
 mod render;
 mod survey;
 
+use std::error::Error;
+
 use clap::value_parser;
 use ringbolt_connect::flags::{COMMAND_TIMEOUT_DEFAULT, ConnectionOptions, Tool};
 use ringbolt_health::text::cause_and_next_step;
@@ -67,7 +69,7 @@ struct MemberRow {
 }
 
 /// Checks and reports. Fails if it finds a problem.
-pub fn run(options: &Options) -> Result<(), String> {
+pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
     let profile = options.profile.as_deref().map(Profile::load).transpose()?;
     let tool = Tool { sends_pings: false, prefers_inline_password: true };
     let mut observer = Observer::new(options.connection.settings(tool)?, COMMAND_TIMEOUT_DEFAULT)?;
@@ -102,7 +104,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     let problems = outcome.findings.iter().filter(|finding| finding.level == Level::Problem);
     let problems: Vec<String> = problems.map(|it| format!("{}: {}", it.check, it.cause)).collect();
     match problems.first() {
-        Some(first) => Err(format!("problem 1 of {}: {first}", problems.len())),
+        Some(first) => Err(format!("problem 1 of {}: {first}", problems.len()).into()),
         None => Ok(()),
     }
 }

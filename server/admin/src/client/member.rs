@@ -292,7 +292,8 @@ pub fn settings(mut options: ConnectionOptions) -> Result<Settings, String> {
     if options.endpoints == [""] && !has_domain {
         options.endpoints = vec![ENDPOINT_DEFAULT.into()];
     }
-    options.settings(Tool { sends_pings: true, prefers_inline_password: false })
+    let tool = Tool { sends_pings: true, prefers_inline_password: false };
+    options.settings(tool).map_err(|error| error.to_string())
 }
 
 /// Logs the connection flags that have no effect.

@@ -17,12 +17,10 @@ use clap::builder::{OsStringValueParser, TypedValueParser};
 use crate::number::parse_bool;
 use crate::quantity;
 pub use order::subcommands_first;
-pub use settings::{Login, Settings, Tool};
+pub use settings::{Login, Settings, SettingsError, Tool};
 
 /// Where a tool connects without `--endpoints`.
 pub const ENDPOINT_DEFAULT: &str = "127.0.0.1:2379";
-/// The error for a certificate without its key, or the reverse.
-pub const HALF_A_KEY_PAIR: &str = "set both --cert and --key, or neither";
 /// etcdctl's default of `--command-timeout`.
 pub const COMMAND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 

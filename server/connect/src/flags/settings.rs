@@ -1,6 +1,7 @@
 //! What the flags and the variables mean together.
 
 use std::env::VarError;
+use std::fmt;
 use std::io::{self, IsTerminal};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -63,6 +64,32 @@ pub enum Login {
     Token(String),
 }
 
+/// Why the connection flags and their variables cannot be used.
+#[derive(Debug)]
+pub enum SettingsError {
+    /// There is a certificate without its key, or the reverse.
+    HalfAKeyPair,
+    /// The flag or variable, the cause and the next step.
+    Other(String),
+}
+
+impl From<String> for SettingsError {
+    fn from(text: String) -> SettingsError {
+        SettingsError::Other(text)
+    }
+}
+
+impl fmt::Display for SettingsError {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            SettingsError::HalfAKeyPair => "set both --cert and --key, or neither",
+            SettingsError::Other(text) => text,
+        })
+    }
+}
+
+impl std::error::Error for SettingsError {}
+
 /// The sources that complete the flags: the variables, the password prompt and DNS.
 pub(super) struct Environment<'a> {
     pub variable: &'a dyn Fn(&str) -> Result<String, VarError>,
@@ -76,13 +103,17 @@ impl ConnectionOptions {
     ///
     /// # Errors
     /// The flag or variable, the cause and the next step; never a secret.
-    pub fn settings(&self, tool: Tool) -> Result<Settings, String> {
+    pub fn settings(&self, tool: Tool) -> Result<Settings, SettingsError> {
         let variable = &|name: &str| std::env::var(name);
         let (password, resolver) = (&read_password, &Resolver::of_system);
         self.resolve(tool, &Environment { variable, password, resolver })
     }
 
-    pub(super) fn resolve(&self, tool: Tool, from: &Environment<'_>) -> Result<Settings, String> {
+    pub(super) fn resolve(
+        &self,
+        tool: Tool,
+        from: &Environment<'_>,
+    ) -> Result<Settings, SettingsError> {
         let mut warnings = Vec::new();
         let time = |name, flag| {
             Ok::<_, String>(from.value(name, flag, duration)?.filter(|time| !time.is_zero()))
@@ -113,7 +144,7 @@ impl ConnectionOptions {
         let endpoints = parse_endpoints(&listed, wants_tls)?;
         let has_tls = endpoints.iter().any(|endpoint| endpoint.url.is_tls());
         if has_tls && cert.is_some() != key.is_some() {
-            return Err(super::HALF_A_KEY_PAIR.into());
+            return Err(SettingsError::HalfAKeyPair);
         }
         if wants_tls && !has_tls {
             warnings.push("the TLS flags have no effect: every endpoint has http://".into());

@@ -35,7 +35,8 @@ fn resolve(tool: Tool, line: &str) -> Result<Settings, String> {
         resolver: &|| serve(&[Behavior::Answer], records),
     };
     let line = Line::try_parse_from(["tool"].into_iter().chain(flags));
-    line.map_err(|error| error.to_string())?.options.resolve(tool, &environment)
+    let options = line.map_err(|error| error.to_string())?.options;
+    options.resolve(tool, &environment).map_err(|error| error.to_string())
 }
 
 fn settings(tool: Tool, line: &str) -> Settings {
