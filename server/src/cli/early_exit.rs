@@ -43,7 +43,7 @@ pub fn invalid_setting(error: &str, format: LogFormat) -> ExitCode {
 /// For the human log format: turns an invalid setting, which etcd reports as a warning or a panic,
 /// into an error with a next step.
 fn reword_for_people(exit: &mut Exit) {
-    if let Some(cause) = exit.stderr.strip_prefix("panic: ") {
+    if let Some(cause) = exit.panic.take() {
         exit.notices.push(Notice::warn(VERIFY_FAILED, vec![("error", cause.trim_end().into())]));
         exit.stderr.clear();
     }

@@ -118,12 +118,22 @@ pub struct Exit {
     pub stdout: String,
     /// Text for standard error.
     pub stderr: String,
+    /// The cause, if `stderr` shows it in the form of a panic of etcd.
+    pub panic: Option<String>,
     /// Log lines, written after `stdout` and `stderr`.
     pub notices: Vec<Notice>,
     /// The log format that the settings choose, as far as they could be read.
     pub log_format: Option<LogFormat>,
     /// Exit code.
     pub code: u8,
+}
+
+impl Exit {
+    /// The exit for an invalid setting at which etcd panics.
+    fn panic(cause: String) -> Exit {
+        let stderr = format!("panic: {cause}\n");
+        Exit { stderr, panic: Some(cause), code: 2, ..Exit::default() }
+    }
 }
 
 /// The validated server configuration.
@@ -362,12 +372,11 @@ fn load_noting_format(input: &Input<'_>, log_format: &mut Option<LogFormat>) -> 
     }
     let level = settings.text("log-level");
     if Level::parse(&level).is_none() {
-        let stderr = format!("panic: unrecognized level: {level:?}\n");
-        return Outcome::Exit(Exit { stderr, code: 2, ..Exit::default() });
+        return Outcome::Exit(Exit::panic(format!("unrecognized level: {level:?}")));
     }
     advertise_default_host(&mut settings, input, &mut notices);
     let checked = validate::verify(&settings, &mut notices)
-        .and_then(|()| Config::build(&settings, personality, input.default_host));
+        .and_then(|()| Ok(Config::build(&settings, personality, input.default_host)?));
     match checked {
         Ok(mut config) => {
             config.trace = TraceConfig::build(&settings, input.environment, &mut notices);
@@ -501,14 +510,15 @@ fn from_file(
 ) -> Result<Settings, LoadError> {
     let text = (input.read_file)(Path::new(path))
         .map_err(|reason| LoadError::Verify(format!("open {path}: {reason}")))?;
-    let end = |stderr: String, code: u8| LoadError::Exit(Exit { stderr, code, ..Exit::default() });
     let holds_store = |settings: &Settings| {
         (input.read_file)(&build::data_dir(settings, personality).join(DATA_DIR_MARKER)).is_ok()
     };
     let settings = yaml::parse(&text, &holds_store, notices).map_err(|error| match error {
         yaml::FileError::Verify(reason) => LoadError::Verify(reason),
-        yaml::FileError::Plain(line) => end(format!("{line}\n"), 1),
-        yaml::FileError::Panic(reason) => end(format!("panic: {reason}\n"), 2),
+        yaml::FileError::Plain(line) => {
+            LoadError::Exit(Exit { stderr: format!("{line}\n"), code: 1, ..Exit::default() })
+        }
+        yaml::FileError::Panic(reason) => LoadError::Exit(Exit::panic(reason)),
     })?;
     let text = "loaded server configuration, other configuration command line flags and \
          environment variables will be ignored if provided";
@@ -532,11 +542,16 @@ fn running_notice(input: &Input<'_>) -> Notice {
     Notice::info("Running: ", vec![("args", secret::of_arguments(input.arguments).into())])
 }
 
-fn verify_failed(input: &Input<'_>, mut notices: Vec<Notice>, reason: String) -> Outcome {
+fn verify_failed(
+    input: &Input<'_>,
+    mut notices: Vec<Notice>,
+    error: impl Into<validate::Invalid>,
+) -> Outcome {
+    let error = error.into();
     notices.push(running_notice(input));
-    let fields = || vec![("error", reason.clone().into())];
+    let fields = || vec![("error", error.reason().into())];
     notices.push(Notice::warn(VERIFY_FAILED, fields()));
-    if reason == validate::NO_ADVERTISE {
+    if matches!(error, validate::Invalid::NoAdvertiseUrls) {
         let repeated = Notice::warn("advertise client URLs are not set", fields());
         notices.push(repeated.to(Audience::Programs));
     }

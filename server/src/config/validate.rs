@@ -9,25 +9,48 @@ use super::{Config, security};
 
 const ELECTION_MS_MAX: u64 = 50_000;
 const TLS_VERSIONS: [&str; 2] = ["TLS1.2", "TLS1.3"];
-/// The error after which etcd logs a second warning.
-pub const NO_ADVERTISE: &str =
-    "--advertise-client-urls is required when --listen-client-urls is set explicitly";
 const DEFAULT_NAME_WARNING: &str = "it isn't recommended to use default name, please set a \
      value for --name. Note that etcd might run into issue when multiple members have the same \
      default name";
+
+/// Why the settings are refused.
+pub enum Invalid {
+    /// etcd logs a second warning after this error.
+    NoAdvertiseUrls,
+    /// The cause.
+    Other(String),
+}
+
+impl From<String> for Invalid {
+    fn from(reason: String) -> Invalid {
+        Invalid::Other(reason)
+    }
+}
+
+impl Invalid {
+    /// The `error` field of the "failed to verify flags" log line.
+    pub fn reason(&self) -> &str {
+        match self {
+            Invalid::NoAdvertiseUrls => {
+                "--advertise-client-urls is required when --listen-client-urls is set explicitly"
+            }
+            Invalid::Other(reason) => reason,
+        }
+    }
+}
 
 /// Runs the checks that etcd runs before it starts, then Ringbolt's own. Adds warnings to
 /// `notices`.
 ///
 /// # Errors
-/// The `error` field of the "failed to verify flags" log line.
-pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), String> {
+/// The first check that fails.
+pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Invalid> {
     logging(settings)?;
     addresses(settings)?;
     bootstrap_flags(settings)?;
     timing(settings)?;
     if !has_advertise_urls(settings) {
-        return Err(NO_ADVERTISE.to_owned());
+        return Err(Invalid::NoAdvertiseUrls);
     }
     features(settings)?;
     if settings.text("name") == "default" {
@@ -35,7 +58,7 @@ pub fn verify(settings: &Settings, notices: &mut Vec<Notice>) -> Result<(), Stri
         notices.push(Notice::warn(DEFAULT_NAME_WARNING, fields).to(Audience::Programs));
     }
     tls_versions(settings)?;
-    own_flags(settings)
+    Ok(own_flags(settings)?)
 }
 
 fn logging(settings: &Settings) -> Result<(), String> {

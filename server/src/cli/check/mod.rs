@@ -111,7 +111,7 @@ fn early_exit(mut exit: Exit) -> Exit {
         Some(index) => report::failure(&exit.notices.split_off(index)[0]),
         None => {
             let text = exit.stderr.strip_suffix(&server_usage).unwrap_or(&exit.stderr);
-            text.trim_start_matches("panic: ").lines().collect::<Vec<_>>().join("; ")
+            exit.panic.as_deref().unwrap_or(text).lines().collect::<Vec<_>>().join("; ")
         }
     };
     let (stdout, stderr) = (report::warnings(&exit.notices), report::error(&error));
