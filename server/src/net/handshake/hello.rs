@@ -31,18 +31,22 @@ impl Hello {
         &mut self,
         session: &mut Box<Session>,
         input: &[u8],
-        new_masked: impl FnOnce() -> Result<Box<Session>, Error>,
+        mut new_masked: impl FnMut() -> Result<Box<Session>, Error>,
     ) -> Result<(), Error> {
         match std::mem::replace(self, Hello::Over) {
             Hello::First(mut seen) => match session.receive(input) {
-                Err(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName)) => {
+                Err(Error::PeerMisbehaved(PeerMisbehaved::ServerNameMustContainOneHostName))
+                    if !session.has_requested_retry() =>
+                {
                     seen.extend(input);
-                    mask_server_name(&mut seen);
+                    let end = mask_server_name(&mut seen).unwrap_or(seen.len());
                     *session = new_masked()?;
-                    session.receive(&seen)?;
+                    session.receive(&seen[..end])?;
                     if session.has_requested_retry() {
                         *self = Hello::Second(Vec::new());
                     }
+                    // The read may end inside a later record, which `Second` must see in full.
+                    self.receive(session, &seen[end..], new_masked)?;
                 }
                 Ok(()) if !session.has_output() => {
                     seen.extend(input);
@@ -52,7 +56,9 @@ impl Hello {
             },
             Hello::Second(mut waiting) => {
                 waiting.extend(input);
-                if mask_server_name(&mut waiting) || waiting.len() > SECOND_HELLO_BYTES_MAX {
+                if mask_server_name(&mut waiting).is_some()
+                    || waiting.len() > SECOND_HELLO_BYTES_MAX
+                {
                     return session.receive(&waiting);
                 }
                 *self = Hello::Second(waiting);

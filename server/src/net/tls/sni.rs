@@ -36,29 +36,25 @@ pub enum Sni {
     Masked,
 }
 
-/// Masks the server name of the ClientHello in `records`, if it has one. Returns false, and changes
-/// nothing, if the message is incomplete.
-pub fn mask_server_name(records: &mut [u8]) -> bool {
+/// Masks the server name of the ClientHello in `records`, if it has one, and returns the offset at
+/// which its last record ends. Returns `None`, and changes nothing, if the message is incomplete.
+pub fn mask_server_name(records: &mut [u8]) -> Option<usize> {
     // The message may be split into any number of records, and other records may precede it.
-    let (mut offsets, mut at) = (Vec::new(), 0);
-    while let Some(size) = number(records, at + 3, 2)
-        && at + RECORD_HEADER_BYTES + size <= records.len()
-    {
-        let start = at + RECORD_HEADER_BYTES;
-        if records[at] == HANDSHAKE_RECORD {
-            offsets.extend(start..start + size);
+    let (mut message, mut offsets, mut end) = (Vec::new(), Vec::new(), 0);
+    while number(&message, 1, 3).is_none_or(|size| message.len() < MESSAGE_HEADER_BYTES + size) {
+        let (header, start) = (end, end + RECORD_HEADER_BYTES);
+        end = start + number(records, header + 3, 2)?;
+        let contents = records.get(start..end)?;
+        if records[header] == HANDSHAKE_RECORD {
+            message.extend(contents);
+            offsets.extend(start..end);
         }
-        at = start + size;
-    }
-    let message: Vec<u8> = offsets.iter().map(|offset| records[*offset]).collect();
-    if number(&message, 1, 3).is_none_or(|size| message.len() < MESSAGE_HEADER_BYTES + size) {
-        return false;
     }
     if let (Some(at), None) = (extension_at(&message, SERVER_NAME), extension_at(&message, MASKED))
     {
         [records[offsets[at]], records[offsets[at + 1]]] = MASKED;
     }
-    true
+    Some(end)
 }
 
 /// Undoes the mask, if `transcript` begins with a masked ClientHello.

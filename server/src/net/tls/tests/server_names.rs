@@ -22,8 +22,8 @@ fn a_masked_name_is_still_authenticated() {
                 let name_at = hello.windows(9).position(|it| it == b"host.test").unwrap();
                 hello[name_at] ^= u8::from(is_altered);
                 *hello = fragment(hello, size);
-                assert!(!mask_server_name(hello.split_last_mut().unwrap().1));
-                assert!(mask_server_name(hello));
+                assert_eq!(mask_server_name(hello.split_last_mut().unwrap().1), None);
+                assert_eq!(mask_server_name(hello), Some(hello.len()));
             })
         };
         for size in [1, 7, 16_384] {
@@ -53,6 +53,6 @@ proptest::proptest! {
     fn any_hello(body in proptest::collection::vec(0..3u8, 0..200)) {
         let size = u8::try_from(body.len()).unwrap();
         let mut record = [&[22, 3, 1, 0, size + 4, 1, 0, 0, size], &body[..]].concat();
-        assert!(mask_server_name(&mut record));
+        assert_eq!(mask_server_name(&mut record), Some(record.len()));
     }
 }
