@@ -11,7 +11,7 @@ set -euo pipefail
 source tests/suites/lib.sh
 
 TARGETS=(requests files bbolt http2 hpack grpc messages config http1 tokens gateway etcd_log patch
-    etcd_link)
+    etcd_link certificates client_hello)
 KEPT=$PWD/target/fuzzing          # corpora and what failed
 RSS_MB_MAX=256                    # twice what any target needs: what grows is a failure
 INPUT_SECONDS_MAX=20              # the slowest seed needs a hundredth of it
@@ -47,7 +47,7 @@ fuzz() { # fuzz TARGET.PART OPTION...: its log in $WORK/TARGET.PART
 longest() { # longest TARGET: bytes of an input
     case $1 in
         http2) echo 32768 ;;
-        requests | http1 | gateway | etcd_link) echo 2048 ;;
+        requests | http1 | gateway | etcd_link | client_hello) echo 2048 ;;
         files) echo 512 ;;
         *) echo 4096 ;;
     esac
@@ -67,7 +67,7 @@ judge() { # judge TARGET.PART: one line, or what failed and how to see it again
     first=$(sed -n 's/^#[0-9]*\tINITED cov: \([0-9]*\).*/\1/p' "$log")
     last=$(sed -n 's/.* cov: \([0-9]*\).*/\1/p' "$log" | tail -n 1)
     units=$(grep -c $'\tNEW ' "$log" || true)
-    printf '%-9s %9s inputs, %6s/s, coverage %s -> %s by %s new inputs, %s MB\n' \
+    printf '%-12s %9s inputs, %6s/s, coverage %s -> %s by %s new inputs, %s MB\n' \
         "$target" "$inputs" "$rate" "$first" "$last" "$units" "$mb"
     [ "${last:-0}" -gt 60 ] || fail "$target: coverage of ${last:-0}: is it instrumented?"
 }

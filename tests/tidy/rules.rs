@@ -54,7 +54,16 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tests", &["ringbolt-client", "ringbolt-engine", "ringbolt-io", "ringbolt-proto"]),
     ("tests/support", &[]),
     ("tests/tidy", &[]),
-    ("tests/fuzz", &["ringbolt-engine", "ringbolt-io", "ringbolt-proto", "ringbolt-server"]),
+    (
+        "tests/fuzz",
+        &[
+            "ringbolt-connect",
+            "ringbolt-engine",
+            "ringbolt-io",
+            "ringbolt-proto",
+            "ringbolt-server",
+        ],
+    ),
 ];
 
 /// A module and the paths that it may not mention.

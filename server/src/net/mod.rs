@@ -4,3 +4,5 @@ pub(crate) mod handshake;
 pub mod socket;
 pub mod tls;
 pub(crate) mod unix_access;
+
+pub use self::handshake::{Hello, new_session};

@@ -21,6 +21,8 @@ pub mod rig {
 }
 
 pub mod bbolt;
+pub mod certificates;
+pub mod client_hello;
 pub mod config;
 pub mod etcd_link;
 pub mod etcd_log;
@@ -67,8 +69,22 @@ pub fn targets() -> Vec<Target> {
         };
     }
     all!(
-        bbolt, config, etcd_link, etcd_log, files, gateway, grpc, hpack, http1, http2, messages,
-        patch, requests, tokens
+        bbolt,
+        certificates,
+        client_hello,
+        config,
+        etcd_link,
+        etcd_log,
+        files,
+        gateway,
+        grpc,
+        hpack,
+        http1,
+        http2,
+        messages,
+        patch,
+        requests,
+        tokens
     )
 }
 

@@ -8,7 +8,7 @@ use crate::net::socket::Session;
 use crate::net::tls::{Side, Sni, Tls, mask_server_name};
 
 /// How far the client's ClientHello has come.
-pub(super) enum Hello {
+pub enum Hello {
     /// The session has seen this input, and has not responded yet.
     First(Vec<u8>),
     /// A ClientHello whose server name was masked (see `tls::sni`) got a HelloRetryRequest. This
@@ -19,7 +19,7 @@ pub(super) enum Hello {
 }
 
 /// A listener's session for one connection.
-pub(super) fn new_session(tls: &Tls, side: Side, sni: Sni) -> Result<Box<Session>, Error> {
+pub fn new_session(tls: &Tls, side: Side, sni: Sni) -> Result<Box<Session>, Error> {
     let config = tls.server_config(side, sni).expect("a TLS listener has a certificate");
     ServerConnection::new(config).map(Session::new)
 }
@@ -27,7 +27,7 @@ pub(super) fn new_session(tls: &Tls, side: Side, sni: Sni) -> Result<Box<Session
 impl Hello {
     /// Like [`Session::receive`]. If rustls refuses the server name, it replaces the session with
     /// one from `new_masked`, and replays the input with the name masked.
-    pub(super) fn receive(
+    pub fn receive(
         &mut self,
         session: &mut Box<Session>,
         input: &[u8],

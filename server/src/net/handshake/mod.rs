@@ -26,6 +26,7 @@ use ringbolt_io::{Engine, Executor, error_text, mailbox, make_driver, process};
 
 pub use self::acceptor::{Accepted, Acceptor};
 pub use self::counts::counts;
+pub use self::hello::{Hello, new_session};
 
 use self::limits::{CLIENT_THREAD_NICE, CLIENT_THREADS_MAX, CORES_PER_THREAD, QUEUED_JOBS_MAX};
 use self::worker::{Job, Worker};
