@@ -9,8 +9,6 @@ build_tools harness
 sim="$TOOLS/harness sim"
 $sim --crash-points "${CRASH_POINTS:-$(by_tier 2500 20000)}"
 $sim --seeds "1..$(by_tier 11 101)" --twice --span-s 2
-# A killed process has a truncation of `members.next.partial` in flight.
-$sim --seed 60 --span-s 2
 for mode in no-fsync memory; do
     $sim --seeds "1000..$(by_tier 1006 1030)" --span-s 3 --mode "$mode"
 done
@@ -18,31 +16,11 @@ $sim --members 3 --seeds 10..20 --span-s 15 --pace dense
 $sim --members 5 --seeds 1..3 --span-s 10 --pace dense --twice
 $sim --members 3 --seeds 1..3 --span-s 8 --pace dense --mode safe \
     --cluster-faults hung-disk,full-disk,all-slow,all-full,large-entry
-# The seeds of the next three runs reach their situations only with the faults that they name.
-faults=loss,delay,duplication,partition,one-way,reset,pause,kill,power,crash-all,amnesia,stop
-faults+=,disk,damage,transfer,membership
-# All members lose everything, and one restarts while the fence is the only entry of the log.
-$sim --members 3 --seed 85 --span-s 30 --pace sparse --cluster-faults "$faults"
-# A sync fails while a member in memory mode replaces its file `members`.
-$sim --members 3 --seed 256 --span-s 20 --cluster-faults "$faults"
-# The answer to `member add` is lost, and a restart in memory mode leaves no quorum without the new voter.
-$sim --members 3 --seed 52 --span-s 20 --cluster-faults "zones,$faults"
-# All disks are full, and writes wait while a checkpoint uses the reserve.
-$sim --members 3 --seed 144 --span-s 12
-# A full follower closes a snapshot's connection while the leader waits for its window.
-$sim --members 3 --seed 95 --span-s 20
 # A follower in memory mode gets a snapshot in place of the large entry that it has forwarded.
-$sim --members 3 --seed 420 --span-s 20
-# A renewal succeeds before any member but the leader has applied the lease's grant.
-$sim --members 3 --seed 466 --span-s 20
-# A burst fills the WAL down to its reserve before the shortage is known. A delete must still pass.
-$sim --members 3 --cluster-faults all-full --seed 5 --span-s 8 --pace dense
-# A new leader has more writes queued than the followers, which are short of space, can store.
-$sim --members 3 --seed 243 --span-s 20
-# A snapshot that does not fit takes a follower's reserve with it. A small one must fit later.
-$sim --members 3 --seed 469 --span-s 20
+$sim --members 3 --seed 18 --span-s 2 --pace dense --mode memory --cluster-faults large-entry \
+    --reaches large-entries-skipped
 # One follower is lost while the other is lagging, slow or distant.
-$sim --members 3 --seeds 1..10 --span-s 3 --pace dense --cluster-faults bare-quorum
+$sim --members 3 --seeds 1..10 --span-s 3 --pace dense --cluster-faults bare-quorum --reaches bare-quorum
 $sim --members 3 --mixed --seeds 1..7 --span-s 12 --pace dense
 $sim --members 5 --mixed --seed 1 --span-s 6 --pace dense --twice
 # Safe and no-fsync members in one cluster, which change their mode at restarts.
@@ -52,14 +30,15 @@ $sim --members 3 --both-modes --mixed --seed 1 --span-s 8 --pace dense --cluster
 $sim --operator --seeds 1..7 --pace dense
 # Whatever those seeds draw, each of these accidents must occur.
 for accident in wal-lost copy-beside move firewall flag-left; do
-    $sim --operator --accident "$accident" --seeds 1..3 --pace dense |
-        awk -v count="$accident [1-9]" '{ print } $0 ~ count { seen = 1 } END { exit !seen }'
+    $sim --operator --accident "$accident" --seeds 1..3 --pace dense --reaches "$accident"
 done
 # A store fills each of its resources, and is emptied again.
 for resource in quota memory disk; do
     $sim --full --resource "$resource" --seeds 5..9
 done
 if ! is_quick; then
+    faults=loss,delay,duplication,partition,one-way,reset,pause,kill,power,crash-all,amnesia,stop
+    faults+=,disk,damage,transfer,membership
     # Together these runs must reach every fault and situation that the simulation counts.
     $sim --members 3 --seeds 1..501 --span-s 20 --covered
     $sim --members 3 --seeds 1..201 --span-s 20 --cluster-faults "zones,$faults"

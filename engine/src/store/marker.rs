@@ -62,3 +62,43 @@ pub(super) async fn replace(io: &Io, directory: &Path, name: &str, bytes: &[u8])
     io.disk().rename(&next, &directory.join(name)).await?;
     io.disk().sync_dir(directory).await
 }
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::rc::Rc;
+    use std::time::Duration;
+
+    use ringbolt_io::sim::{SimConfig, World};
+
+    use super::*;
+
+    /// Fails each write and sync in turn. Without its file `members`, a member in memory mode would
+    /// start as a cluster of one.
+    #[test]
+    fn a_failed_replacement_leaves_the_old_file_or_the_new_one() {
+        let path = Path::new("/data/file");
+        for passed in 0.. {
+            let mut world = World::new(passed, SimConfig::default());
+            let machine = world.add_machine();
+            world.make_dir(machine, "/data".as_ref());
+            world.make_file(machine, path, b"old");
+            world.disk_faults(machine, |faults| faults.fail_after = Some(passed));
+            let outcome = Rc::new(Cell::new(None));
+            world.start(machine, |io| {
+                let (own, outcome) = (io.clone(), outcome.clone());
+                io.spawn("replace", async move {
+                    let result = replace(&own, "/data".as_ref(), "file", b"new").await;
+                    outcome.set(Some(result.is_ok()));
+                });
+            });
+            world.run_for(Duration::from_secs(10));
+            let has = |content| world.has_content(machine, path, content);
+            if outcome.get().expect("it has ended") {
+                assert!(has(b"new") && passed >= 3, "{passed} operations have failed");
+                return;
+            }
+            assert!(has(b"old") || has(b"new"), "after {passed} operations");
+        }
+    }
+}

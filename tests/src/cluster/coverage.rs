@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::episodes::{FULL_LEADERS, MINORITY_EPISODES};
+use super::episodes::{FULL_LEADERS, LARGE_ENTRIES_SKIPPED, MINORITY_EPISODES};
 use super::options::FAULTS;
 use super::{bare_quorum, gate, mixed, modes};
 use crate::sim::auth::coverage::{self as auth, AuthCoverage};
@@ -38,6 +38,12 @@ pub fn groups() -> Vec<Group> {
         ("bare quorums", bare_quorum::situations()),
         ("users and roles", auth::NAMES.to_vec()),
     ]
+}
+
+/// The situations that are too rare for `--covered`. Runs with chosen faults reach them.
+#[must_use]
+pub fn rare_group() -> Group {
+    ("rare", vec![LARGE_ENTRIES_SKIPPED])
 }
 
 /// The coverage counters that a batch of runs with etcd members is expected to raise.
@@ -81,11 +87,17 @@ impl Coverage {
         }
     }
 
+    /// Whether the counter `name` is above zero.
+    #[must_use]
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
     /// The counters of `groups` that are still zero.
     #[must_use]
     pub fn missing(&self, groups: &[Group]) -> Vec<&'static str> {
         let all = groups.iter().flat_map(|(_, names)| names.iter().copied());
-        all.filter(|name| !self.0.contains_key(name)).collect()
+        all.filter(|name| !self.has(name)).collect()
     }
 
     /// One line for each of `groups`.

@@ -64,6 +64,8 @@ pub(super) const MINORITY_EPISODES: [(Fault, &str); 7] = [
 ];
 /// Counts the episodes in which the leader ran out of space and was replaced.
 pub(super) const FULL_LEADERS: &str = "full-leaders-replaced";
+/// Counts the large puts whose follower got a snapshot in place of the entry that it had forwarded.
+pub(super) const LARGE_ENTRIES_SKIPPED: &str = "large-entries-skipped";
 const DISK_FAULTS: [Fault; 3] = [Fault::SlowDisk, Fault::HungDisk, Fault::FullDisk];
 
 /// The episodes of a run so far.
@@ -283,7 +285,10 @@ impl Run {
         match outcome.take().map(Result::err) {
             _ if self.highest_term() != term => Err(self.unavailable("an election was held")),
             Some(None) => Ok(()),
-            Some(Some(Failure::Unknown)) if is_skipped => Ok(()),
+            Some(Some(Failure::Unknown)) if is_skipped => {
+                self.shared.count(LARGE_ENTRIES_SKIPPED);
+                Ok(())
+            }
             failure => {
                 Err(self.unavailable(&format!("the put has failed: {:?}", failure.flatten())))
             }

@@ -165,3 +165,43 @@ pub(crate) async fn attempt(replica: &Replica, step: Step) -> Result<Members, Er
         _ => Ok(members),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use ringbolt_io::sim::CrashKind;
+
+    use super::*;
+    use crate::cluster::options::{Faults, Options};
+    use crate::sim::oracle::Verdict;
+    use crate::sim::pace::Pace;
+    use crate::sim::store::Mode;
+
+    /// The answer to `member add` is lost, and then the leader restarts in memory mode. No quorum
+    /// exists until the operator starts the new voter.
+    #[test]
+    fn a_voter_whose_addition_was_not_confirmed_is_started() -> Verdict {
+        let mut run = Run::new(&Options {
+            seed: 1,
+            members: 3,
+            span: Duration::ZERO,
+            mode: Some(Mode::Memory),
+            faults: Some(Faults(Vec::new())),
+            pace: Some(Pace::Dense),
+            is_mixed: false,
+            has_both_modes: false,
+        });
+        run.add_founders();
+        run.demand("the cluster does not form", |run| run.has_formed)?;
+        // A voter is added only to members that have been connected for a while.
+        run.run_for(run.elections(6))?;
+        run.replacement.steps.push_back(Step::Add { machine: 3, is_learner: false });
+        run.continue_replacement();
+        // Without the supervisor, the operator does not see the answer.
+        run.world.run_for(run.elections(1));
+        assert_eq!(run.replacement.result.take().map(|members| members.len()), Some(4));
+        run.crash(run.leader().expect("a leader"), CrashKind::Process, Duration::ZERO);
+        run.check_all_serve()
+    }
+}

@@ -101,7 +101,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    fn new(options: &Options) -> Run {
+    pub(super) fn new(options: &Options) -> Run {
         let mut rng = Rng::new(options.seed);
         let settings = Settings::draw(options, &mut rng);
         tracing::info!("{settings:?}");
@@ -151,11 +151,17 @@ impl Run {
         }
     }
 
+    /// Adds the machines of the initial members.
+    pub(super) fn add_founders(&mut self) {
+        let members = self.shared.settings.members;
+        for _ in 0..members {
+            self.add_node(Bootstrap::New((0..members).map(initial_member).collect()));
+        }
+    }
+
     fn run_to_end(&mut self) -> Verdict {
         let settings = self.shared.settings.clone();
-        for _ in 0..settings.members {
-            self.add_node(Bootstrap::New((0..settings.members).map(initial_member).collect()));
-        }
+        self.add_founders();
         if settings.is_mixed {
             self.convert_founders();
         }

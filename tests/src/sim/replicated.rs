@@ -191,6 +191,23 @@ mod tests {
         }
     }
 
+    /// The lease has expired unseen. The leader has granted it again and renewed it, and no other
+    /// member has applied that grant.
+    #[test]
+    fn a_renewed_lease_may_be_missing_while_its_grant_is_open() {
+        let mut oracle = after_timeouts(&[]);
+        let now = MonoTime(0) + Duration::from_secs(60);
+        oracle.leases.grant_called(7, 5);
+        oracle.leases.granted(7, MonoTime(0), MonoTime(0));
+        oracle.leases.grant_called(7, 5);
+        oracle.leases.renew_called(7);
+        oracle.leases.renewed(7, 5, now, oracle.leases.known(7, now), now).expect("renewed");
+        assert!(oracle.leases.surely_alive(7, now));
+        oracle.check_leases_exist(|_| false, now).expect("the grant is on its way");
+        oracle.leases.granted(7, now, now);
+        oracle.check_leases_exist(|_| false, now).expect_err("the grant is acknowledged");
+    }
+
     /// Either deletion could have created revision 3, but only the range deletion explains the
     /// revision after the fence. The oracle must then attribute revision 3 to the other deletion.
     #[test]

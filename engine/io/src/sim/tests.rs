@@ -9,6 +9,7 @@ use bytes::Bytes;
 
 use super::{Bandwidth, CrashKind, Hang, MachineId, SimConfig, World};
 use crate::buffer::AlignedBuffer;
+use crate::bulk::{BulkWriter, read_all, temporary_path};
 use crate::disk::{Durability, OpenFlags};
 use crate::exec::Io;
 use crate::mailbox::mailbox;
@@ -420,4 +421,56 @@ fn narrow_links_bound_the_send_buffer() {
         assert!(world.run_until(LONG, |_| flag.get()));
         assert!(range_ms.contains(&world.now().as_millis()), "at {:?}", world.now());
     }
+}
+
+/// A sender that waits for the window sends nothing that the closed end could refuse, so the close
+/// itself must reset the connection.
+#[test]
+fn a_close_with_a_full_window_resets_the_sender() {
+    let (mut world, machines) = world_of(10, 2);
+    let address = world.address(machines[1], 2379);
+    world.start(machines[1], |io| {
+        let listener = io.listen(&address, &ListenOptions::default()).expect("free");
+        let inner = io.clone();
+        io.spawn("idle reader", async move {
+            let _unread = listener.accept().await.expect("a client connects");
+            inner.sleep(Duration::from_secs(1)).await;
+        });
+    });
+    let has_failed = Rc::new(Cell::new(false));
+    let flag = has_failed.clone();
+    world.start(machines[0], |io| {
+        let inner = io.clone();
+        io.spawn("sender", async move {
+            let stream = inner.connect(&address).await.expect("the server is listening");
+            while stream.write(vec![vec![0; 100_000].into()]).await.is_ok() {}
+            flag.set(true);
+        });
+    });
+    assert!(world.run_until(LONG, |_| has_failed.get()), "the sender still waits");
+    assert_eq!(world.now().as_secs(), 1);
+}
+
+/// A killed process may have a truncation of its partial file in flight. That must not hit the file
+/// that the next process writes.
+#[test]
+fn a_late_truncation_of_a_leftover_spares_the_next_bulk_file() {
+    let (mut world, machines) = world_of(11, 1);
+    world.make_dir(machines[0], Path::new("/d"));
+    let content = Rc::new(RefCell::new(None));
+    let slot = content.clone();
+    world.start(machines[0], |io| {
+        let inner = io.clone();
+        io.spawn("writer", async move {
+            let target = Path::new("/d/f");
+            let leftover = inner.disk().open(&temporary_path(target), OpenFlags::CREATE).await;
+            let mut writer = BulkWriter::create(&inner, target).await.expect("created");
+            writer.write(b"kept").await.expect("written");
+            writer.finish().await.expect("finished");
+            leftover.expect("opens").truncate(0).await.expect("truncated");
+            *slot.borrow_mut() = read_all(&inner, target).await.ok();
+        });
+    });
+    world.run_for(LONG);
+    assert_eq!(content.take(), Some(b"kept".to_vec()));
 }

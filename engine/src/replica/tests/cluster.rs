@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 use std::path::Path;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use ringbolt_io::net::ListenOptions;
@@ -46,6 +46,8 @@ pub(super) struct Cluster {
     pub(super) configs: Vec<ReplicaConfig>,
     /// The replicas that are ready.
     pub(super) replicas: Rc<RefCell<[Option<Rc<Replica>>; 3]>>,
+    /// The latest replica of each member, also before it is ready.
+    started: Rc<RefCell<[Weak<Replica>; 3]>>,
     /// Why a member has not started, or has stopped.
     pub(super) failures: Rc<RefCell<[Option<String>; 3]>>,
 }
@@ -80,6 +82,7 @@ impl Cluster {
             world,
             configs: configs.collect(),
             replicas: Rc::default(),
+            started: Rc::default(),
             failures: Rc::default(),
         };
         for machine in machines {
@@ -92,6 +95,7 @@ impl Cluster {
         let (config, replicas) = (self.configs[member].clone(), self.replicas.clone());
         let (address, failures) =
             (self.world.address(MachineId(member), 2380), self.failures.clone());
+        let started = self.started.clone();
         self.world.start(MachineId(member), move |io| {
             let network = Network::new(io.clone(), Rc::new(SimDialer(io.clone())));
             let listener = io.listen(&address, &ListenOptions::default()).expect("a free port");
@@ -105,6 +109,7 @@ impl Cluster {
             io.spawn("main", async move {
                 let serve = async {
                     let replica = Replica::start(own, config, network).await?;
+                    started.borrow_mut()[member] = Rc::downgrade(&replica);
                     replica.ready().await?;
                     replicas.borrow_mut()[member] = Some(replica.clone());
                     Ok(replica.failed().await)
@@ -382,6 +387,30 @@ fn only_the_loss_of_a_quorum_is_fenced() {
         assert!(status.compacted > last.next() && status.keys_count == 0, "{status:?}");
         last = put_revision(&cluster.propose(2, put("a", "1")));
     }
+}
+
+/// Such a log is as short as that of a founder. Its member must not be taken for a wiped one.
+#[test]
+fn a_member_restarts_while_the_fence_is_the_only_entry() {
+    let mut cluster = Cluster::new(Mode::Memory);
+    (0..3).for_each(|member| cluster.kill(member));
+    (0..3).for_each(|member| cluster.start(member));
+    let started = cluster.started.clone();
+    let has_only_the_fence = |member: &usize| {
+        let status = started.borrow()[*member].upgrade().map(|replica| replica.status());
+        status.is_some_and(|it| it.is_leader && !it.is_recovering && it.last == 1)
+    };
+    let leader = || (0..3).find(has_only_the_fence);
+    assert!(cluster.world.run_until(60 * SECOND, |_| leader().is_some()), "no log is that short");
+    let leader = leader().expect("it was just found");
+    let [restarted, paused] = [(leader + 1) % 3, (leader + 2) % 3];
+    // Without a quorum, the log stays as it is until the restarted member has greeted the leader.
+    cluster.world.pause(MachineId(paused), SECOND / 2);
+    cluster.kill(restarted);
+    cluster.start(restarted);
+    cluster.world.run_for(10 * SECOND);
+    assert_eq!(cluster.failures.take(), [None, None, None]);
+    cluster.wait_until_ready();
 }
 
 /// A member with a lower request limit stops with a message, and takes the entry after a restart.

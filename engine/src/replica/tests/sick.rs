@@ -43,6 +43,37 @@ fn fill(cluster: &mut Cluster, member: usize, count: usize) -> usize {
     (0..count).take_while(&mut is_written).count()
 }
 
+/// Submits 3 MB of puts at once, which must not all fit, and waits for their results.
+fn overflow(cluster: &mut Cluster, member: usize) {
+    cluster.run(member, |replica| async move {
+        let text = "v".repeat(8000);
+        let submit = |at| replica.submit(put(&format!("k-{at}"), &text), None).ok();
+        let mut written = 0;
+        for receipt in (0..400).filter_map(submit).collect::<Vec<_>>() {
+            written += usize::from(receipt.await.expect("a result").is_ok());
+        }
+        assert!((1..400).contains(&written), "{written} puts have fitted");
+    });
+}
+
+/// Deletes and compacts the keys of `fill` and `overflow`.
+fn clean(cluster: &mut Cluster, member: usize) {
+    let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    cluster.propose(member, Command::DeleteRange(all)).expect("deleted");
+    let revision = cluster.replica(member).status().revision;
+    cluster.propose(member, compact(revision.0, true)).expect("compacted");
+}
+
+/// Requires that a put through `member` soon succeeds, and that every member has room for it.
+fn require_room(cluster: &mut Cluster, member: usize) {
+    cluster.world.run_for(30 * SECOND);
+    let revision = put_revision(&cluster.propose(member, put("a", "1")));
+    cluster.world.run_for(5 * SECOND);
+    for status in (0..3).map(|member| cluster.replica(member).status()) {
+        assert_eq!((status.revision, status.is_disk_full), (revision, false), "{status:?}");
+    }
+}
+
 /// Renews lease 1 through `member` and writes, twice a second for `seconds`.
 fn keep_alive(cluster: &mut Cluster, member: usize, seconds: u32) {
     cluster.run(member, |replica| async move {
@@ -314,15 +345,50 @@ fn full_disks_of_a_quorum_can_be_cleaned() {
             cluster.isolate(leader, false);
             cluster.world.run_for(5 * SECOND);
         }
-        let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
-        cluster.propose(member, Command::DeleteRange(all)).expect("deleted");
-        let revision = cluster.replica(member).status().revision;
-        cluster.propose(member, compact(revision.0, true)).expect("compacted");
-        cluster.world.run_for(30 * SECOND);
-        let revision = put_revision(&cluster.propose(member, put("a", "1")));
-        cluster.world.run_for(5 * SECOND);
-        for status in (0..3).map(|member| cluster.replica(member).status()) {
-            assert_eq!((status.revision, status.is_disk_full), (revision, false), "{kib:?}");
+        clean(&mut cluster, member);
+        require_room(&mut cluster, member);
+    }
+}
+
+/// The followers could neither store nor skip the whole burst, so no delete would commit after it.
+#[test]
+fn a_quorum_that_is_short_of_space_gets_no_burst() {
+    for kib in [500, 900, 1500] {
+        let mut cluster = Cluster::new(Mode::Safe);
+        let [leader, one, two] = cluster.roles();
+        cluster.world.run_for(SECOND);
+        for member in [one, two] {
+            leave_free(&mut cluster, member, kib * 1024);
         }
+        while !cluster.replica(leader).cluster.health.is_quorum_short() {
+            assert_eq!(fill(&mut cluster, leader, 1), 1);
+            cluster.world.run_for(SECOND / 5);
+        }
+        overflow(&mut cluster, leader);
+        clean(&mut cluster, leader);
+        require_room(&mut cluster, leader);
+    }
+}
+
+/// The failed snapshot is removed together with the follower's reserve, whose blocks are free only
+/// after a sync of the directory.
+#[test]
+fn a_small_snapshot_fits_after_a_large_one_has_failed() {
+    for kib in [0, 100, 400] {
+        let mut cluster = Cluster::new(Mode::Safe);
+        let [leader, follower, _] = cluster.roles();
+        cluster.world.run_for(SECOND);
+        leave_free(&mut cluster, follower, kib * 1024);
+        cluster.isolate(follower, true);
+        assert_eq!(fill(&mut cluster, leader, 400), 400);
+        cluster.world.run_for(10 * SECOND);
+        cluster.isolate(follower, false);
+        cluster.world.run_for(10 * SECOND);
+        let replica = cluster.replica(follower);
+        assert!(replica.peers().iter().any(|peer| peer.snapshot_receive_failures > 0), "{kib} KiB");
+        clean(&mut cluster, leader);
+        cluster.world.run_for(60 * SECOND);
+        let status = replica.status();
+        assert_eq!(status.revision, cluster.replica(leader).status().revision, "{kib}: {status:?}");
     }
 }

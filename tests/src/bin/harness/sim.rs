@@ -16,6 +16,7 @@
 //! sim --members 3 --both-modes     safe and no-fsync members, which change their mode at restarts
 //! sim --operator --seeds 1..50     clusters whose operator has accidents
 //! sim --full --seeds 1..50         stores that fill their quota, memory or disk, and are emptied
+//! sim --members 3 --seeds 1..50 --reaches fences   fail without a fence; name the seeds with one
 //! ```
 //!
 //! A failing run is shrunk, also under `--twice`. A failing crash point is not: it is already a
@@ -130,6 +131,9 @@ pub(crate) struct Arguments {
     /// Fail unless the cluster runs reached every kind of fault and situation.
     #[arg(long, requires = "cluster")]
     covered: bool,
+    /// Fail unless a cluster run reached this counter of the report, and name the seeds that did.
+    #[arg(long, value_name = "COUNTER", requires = "cluster")]
+    reaches: Option<String>,
     /// Print the faults and the members' logs of a cluster run.
     #[arg(long, requires_all = ["cluster", "seed"])]
     log: bool,
@@ -290,23 +294,8 @@ pub(crate) fn main(arguments: Arguments) -> ExitCode {
 fn is_covered(total: &Total, arguments: &Arguments) -> bool {
     if arguments.members.is_some() || arguments.operator || arguments.full {
         let coverage = total.cluster.lock().unwrap_or_else(PoisonError::into_inner);
-        let groups = if arguments.operator {
-            operator::options::groups()
-        } else if arguments.full {
-            full::run::groups()
-        } else if arguments.both_modes {
-            cluster::coverage::mode_groups()
-        } else if arguments.mixed {
-            cluster::coverage::mixed_groups()
-        } else {
-            cluster::coverage::groups()
-        };
-        print!("{}", coverage.describe(&groups));
-        let missing = if arguments.covered { coverage.missing(&groups) } else { Vec::new() };
-        if !missing.is_empty() {
-            println!("FAILED: these never occurred: {}", missing.join(", "));
-        }
-        return missing.is_empty();
+        let failure = check_counters(&coverage, arguments).err();
+        return failure.inspect(|failure| println!("FAILED: {failure}")).is_none();
     }
     let points = arguments.crash_points.is_some() || arguments.crash_at.is_some();
     let beside = total.sum.lock().unwrap_or_else(PoisonError::into_inner).checkpoints;
@@ -324,6 +313,38 @@ fn is_covered(total: &Total, arguments: &Arguments) -> bool {
         println!("FAILED: these faults never occurred: {}", missing.join(", "));
     }
     missing.is_empty()
+}
+
+/// Prints the counters of cluster runs, and checks those that `--covered` and `--reaches` demand.
+fn check_counters(
+    coverage: &cluster::coverage::Coverage,
+    arguments: &Arguments,
+) -> Result<(), String> {
+    let mut groups = if arguments.operator {
+        operator::options::groups()
+    } else if arguments.full {
+        full::run::groups()
+    } else if arguments.both_modes {
+        cluster::coverage::mode_groups()
+    } else if arguments.mixed {
+        cluster::coverage::mixed_groups()
+    } else {
+        cluster::coverage::groups()
+    };
+    let missing = coverage.missing(&groups);
+    groups.extend(arguments.members.map(|_| cluster::coverage::rare_group()));
+    print!("{}", coverage.describe(&groups));
+    if arguments.covered && !missing.is_empty() {
+        return Err(format!("these never occurred: {}", missing.join(", ")));
+    }
+    match arguments.reaches.as_deref().filter(|name| !coverage.has(name)) {
+        None => Ok(()),
+        Some(name) if groups.iter().any(|(_, names)| names.contains(&name)) => Err(format!(
+            "no run reached {name}. A change of scheduling moves a situation to other seeds: \
+             repeat this command with --seeds 1..500, which names the seeds that reach it"
+        )),
+        Some(name) => Err(format!("{name} is not one of the counters above")),
+    }
 }
 
 /// Runs one seed, in the way that the arguments select. Returns false when no more seeds are
@@ -438,6 +459,9 @@ fn run_cluster(
     let is_repeated = arguments.twice && report.failure.is_none();
     if is_repeated && simulate().0.trace_hash != report.trace_hash {
         report.failure = Some("two runs, two traces".to_owned());
+    }
+    if let Some(name) = arguments.reaches.as_ref().filter(|name| coverage.has(name)) {
+        println!("seed {seed} reaches {name}");
     }
     total.cluster.lock().unwrap_or_else(PoisonError::into_inner).add(&coverage);
     let (span, pace) = (Duration::from_secs(arguments.span_s), arguments.pace);
@@ -558,6 +582,21 @@ mod replaying {
         assert_eq!(range("2000.."), Ok((2000, u64::MAX)));
         assert_eq!(range("3..5"), Ok((3, 5)));
         assert!(range("3").is_err() && range("..").is_err());
+    }
+
+    /// `--reaches` passes only once a run has counted the situation, and knows a wrong name.
+    #[test]
+    fn a_situation_that_no_run_reaches_fails_the_batch() {
+        let total = Total::default();
+        let reaching =
+            |name| Arguments::parse_from(["sim", "--members=3", "--span-s=0", "--reaches", name]);
+        assert!(!is_covered(&total, &reaching("elections")));
+        one_seed(1, &reaching("elections"), &total);
+        assert!(is_covered(&total, &reaching("elections")));
+        let coverage = total.cluster.lock().expect("no thread panicked");
+        let failure = |name| check_counters(&coverage, &reaching(name)).expect_err("not reached");
+        assert!(failure("removed").starts_with("no run reached removed"));
+        assert_eq!(failure("election"), "election is not one of the counters above");
     }
 
     /// A large batch fails if a kind of fault never occurred. Small batches and explicit `--faults`
