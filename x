@@ -15,7 +15,7 @@
 #
 #   ./x compare [WORKLOAD]    compares Ringbolt with etcd and kine
 #   ./x package               builds tarballs, a .deb and a container image
-#   ./x setup                 only installs what is missing
+#   ./x setup [all]           only installs what ./x test [all] is missing
 #   ./x peers [NAME…]         gets etcd, kine, kube, kubernetes, kwok or h2spec,
 #                             into ~/.cache/ringbolt-peers
 set -euo pipefail

@@ -3,7 +3,8 @@
 # with ESLint and Go with go vet, and checks the types of the status page's script with tsc. The full
 # tier adds the Java and Rust clients, tests/envtest, tests/kubestorage and tests/otlp, whose linters
 # need long downloads and builds.
-# It also checks that the manual has the sections that the tests run.
+# It also checks that the manual has the sections that the tests run, and that the groups of
+# .ci/scheduled name only suites that exist.
 set -euo pipefail
 source tests/suites/lib.sh
 source tests/clients/install.sh
@@ -11,6 +12,7 @@ source tests/lib/manual.sh
 need shellcheck
 
 check_manual_references
+.ci/scheduled >/dev/null
 
 bash tests/suites/shell-lint.sh
 

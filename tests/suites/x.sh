@@ -120,7 +120,6 @@ check_names() { # check_names SUITE...: before a long build
 
 build_all() { # build_all PEER...: the server, and these peers beside it
     local start=$SECONDS
-    mkdir -p "$RESULTS"
     if [ $# -gt 0 ]; then
         bash tests/suites/peers.sh "$@" >"$RESULTS/peers.log" 2>&1 &
     fi
@@ -227,7 +226,8 @@ run_tests() { # run_tests [ci | all | SUITE...]
         [ "$*" != all ] || find_kept_results
         setup_tests "${chosen[@]}"
     fi
-    build_all "${peers[@]}"
+    mkdir -p "$RESULTS"
+    [ "$*" = audit ] || build_all "${peers[@]}" # the audit runs none of our programs
     check_built_commit
     run_suites "${chosen[@]}"
 }
@@ -263,7 +263,8 @@ case ${1:-} in
     compare) shift; compare "$@" ;;
     package) setup; bash server/packaging/build.sh ;;
     suites) printf '%s\n' "${SUITES[@]}" ;;
-    setup) setup; setup_tests "${BASIC_SUITES[@]}" ;;
+    setup) setup
+        if [ "${2:-}" = all ]; then setup_tests "${SUITES[@]}"; else setup_tests "${BASIC_SUITES[@]}"; fi ;;
     peers) shift; setup; setup_go; bash tests/suites/peers.sh "${@:-all}" ;;
     *) sed -En '2,$s/^#( |$)//p' x; exit 2 ;;
 esac
