@@ -25,6 +25,17 @@ pub(in crate::replica) struct Offer {
     received: Option<Received>,
 }
 
+impl Offer {
+    /// An offer to the member `to`, without a state. As such, it suits a snapshot whose last entry
+    /// is already in the log.
+    pub(super) fn new((peer, term): (MemberId, u64), to: MemberId, header: Header) -> Offer {
+        let (from, to, kind) = (peer.0, to.0, MessageKind::Snapshot);
+        let (index, log_term) = (header.index.0, header.term.0);
+        let message = Message { kind, from, to, term, index, log_term, ..Message::default() };
+        Offer { message, received: None }
+    }
+}
+
 struct Received {
     state: State,
     /// The WAL record that will name the snapshot's checkpoint file.
@@ -51,7 +62,10 @@ impl Replica {
         let (installed, ticket) = receipt();
         let Written { file, root, .. } = written.clone();
         let record = Checkpoint { index: header.index, term: header.term, root, file };
-        self.leave_offer((peer, term), header, Some(Received { state, record, installed }));
+        let mut offer = Offer::new((peer, term), self.identity.member_id, header);
+        offer.received = Some(Received { state, record, installed });
+        self.core.borrow_mut().snapshot_offer = Some(offer);
+        self.signals.turn.notify();
         match ticket.await {
             _ if self.config.mode == Mode::Memory => {}
             Some(ticket) => self.checkpointer.adopt(wal, ticket, header.index, &written).await?,
@@ -59,25 +73,6 @@ impl Replica {
             None => drop(self.io.disk().remove(&self.config.directory.join(written.file)).await),
         }
         Ok(())
-    }
-
-    /// Tells Raft of a snapshot whose last entry is already in the log, so that the leader learns
-    /// how far this member is.
-    pub(super) fn offer_repeated_snapshot(&self, sender: (MemberId, u64), header: Header) {
-        self.leave_offer(sender, header, None);
-    }
-
-    fn leave_offer(
-        &self,
-        (peer, term): (MemberId, u64),
-        header: Header,
-        received: Option<Received>,
-    ) {
-        let (from, to, kind) = (peer.0, self.identity.member_id.0, MessageKind::Snapshot);
-        let (index, log_term) = (header.index.0, header.term.0);
-        let message = Message { kind, from, to, term, index, log_term, ..Message::default() };
-        self.core.borrow_mut().snapshot_offer = Some(Offer { message, received });
-        self.signals.turn.notify();
     }
 
     /// Installs or frees the offered snapshot, if there is one. A turn calls this after each Raft

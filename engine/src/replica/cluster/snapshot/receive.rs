@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use ringbolt_io::{Io, error_text};
 
+use super::Offer;
 use super::unload::{self, NoMemory};
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
@@ -146,7 +147,9 @@ impl Replica {
             while let Frame::SnapshotData(Section::Mvcc, _) =
                 next_part(&self.io, &self.cluster.network, from).await?
             {}
-            self.offer_repeated_snapshot((peer, term), header);
+            let offer = Offer::new((peer, term), self.identity.member_id, header);
+            self.core.borrow_mut().snapshot_offer = Some(offer);
+            self.signals.turn.notify();
             return Ok(0);
         }
         let (state, written, bytes) = self.import_and_write(wal, header, from).await?;
