@@ -192,7 +192,6 @@ mod tests {
             is_mixed: false,
             has_both_modes: false,
         });
-        run.add_founders();
         run.demand("the cluster does not form", |run| run.has_formed)?;
         // A voter is added only to members that have been connected for a while.
         run.run_for(run.elections(6))?;

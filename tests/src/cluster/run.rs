@@ -101,6 +101,7 @@ pub(super) struct Run {
 }
 
 impl Run {
+    /// Draws the settings, and adds the machines of the initial members.
     pub(super) fn new(options: &Options) -> Run {
         let mut rng = Rng::new(options.seed);
         let settings = Settings::draw(options, &mut rng);
@@ -132,7 +133,7 @@ impl Run {
             needs_attention: Cell::new(false),
             failure: RefCell::default(),
         });
-        Run {
+        let mut run = Run {
             world,
             bad_disk: damages.then(|| rng.index(options.members)),
             rng,
@@ -148,20 +149,16 @@ impl Run {
             finished_at: None,
             flushing: None,
             crashes: 0,
-        }
-    }
-
-    /// Adds the machines of the initial members.
-    pub(super) fn add_founders(&mut self) {
-        let members = self.shared.settings.members;
+        };
+        let members = run.shared.settings.members;
         for _ in 0..members {
-            self.add_node(Bootstrap::New((0..members).map(initial_member).collect()));
+            run.add_node(Bootstrap::New((0..members).map(initial_member).collect()));
         }
+        run
     }
 
     fn run_to_end(&mut self) -> Verdict {
         let settings = self.shared.settings.clone();
-        self.add_founders();
         if settings.is_mixed {
             self.convert_founders();
         }
