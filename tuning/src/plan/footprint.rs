@@ -21,7 +21,7 @@ const ATTACHMENT_BYTES: f64 = 128.0;
 /// so that similar values can be stored as patches against it.
 const BASE_OVERHEAD_BYTES: f64 = 144.0;
 /// Replaying a patch costs as much as 1/16 of its whole value in the WAL, and that also counts
-/// towards the next checkpoint (`limits.rs`).
+/// towards the next checkpoint (`limits/mvcc.rs`).
 const PATCH_REPLAY_DIVISOR: f64 = 16.0;
 /// The header of a version in a checkpoint (`mvcc/format.rs`).
 const CHECKPOINT_RECORD_BYTES: f64 = 48.0;
