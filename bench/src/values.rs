@@ -55,7 +55,7 @@ pub struct Likeness {
 #[derive(Clone, Copy, Debug)]
 struct Runs {
     count: usize,
-    /// Their total size, in 10 000ths of the value.
+    /// The total size of the runs of bytes, in 10 000ths of the value's size.
     share: usize,
 }
 

@@ -18,9 +18,9 @@ const KEY: &str = "/ringbolt-bench/";
 /// What the tests have proved about two endpoints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
-    /// They belong to one cluster.
+    /// The two endpoints belong to the same cluster.
     Same,
-    /// They belong to two clusters.
+    /// The two endpoints belong to different clusters.
     Different,
     /// The servers have refused the tests, or have passed only those that can prove a difference
     /// but not sameness.
@@ -30,7 +30,8 @@ pub enum Relation {
 /// An endpoint that answers.
 pub struct Contact {
     connection: Connection,
-    /// It is 0 for kine, and absent if this user may neither read nor ask for the status.
+    /// The endpoint's cluster id. It is 0 for kine, and absent if the user may neither read nor ask
+    /// for the status.
     cluster_id: Option<u64>,
 }
 

@@ -26,9 +26,9 @@ pub enum Resource {
 /// One key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Object {
-    /// Its resource.
+    /// The Kubernetes resource that the object belongs to.
     pub resource: Resource,
-    /// Its number within the resource.
+    /// The object's number within its resource.
     pub id: u64,
 }
 
@@ -48,16 +48,16 @@ pub enum Verb {
 pub struct Write {
     /// The intended send time.
     pub due: Instant,
-    /// What it does.
+    /// Whether the transaction creates, updates or deletes the object.
     pub verb: Verb,
-    /// Its key.
+    /// The object whose key the transaction writes.
     pub object: Object,
 }
 
 /// The end of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It made this revision.
+    /// The write succeeded and created this revision.
     Written(i64),
     /// The compare failed. The key has this mod revision, or 0 if the response has no key.
     Conflict(i64),

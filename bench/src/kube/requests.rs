@@ -20,7 +20,7 @@ const SCRAMBLE: u64 = 0x9e37_79b9_7f4a_7c15;
 /// The keys and values below one prefix, which takes the place of `/registry/`.
 #[derive(Clone)]
 pub struct Registry {
-    /// It ends with a slash.
+    /// The key prefix that takes the place of `/registry/`. It ends with a slash.
     pub prefix: String,
     /// True if the objects are those of a recording, which may have any watched resource.
     pub is_recorded: bool,

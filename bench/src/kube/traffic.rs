@@ -79,7 +79,7 @@ pub trait Writes {
 
 /// A write with its result.
 pub struct Finished {
-    /// Its intended send time.
+    /// The time at which the write was meant to be sent.
     pub due: Instant,
     /// A bit for each watched resource that it changes.
     pub resources: u128,
@@ -187,7 +187,8 @@ struct Loop<'a> {
     writes: &'a mut dyn Writes,
     watches: Watches,
     recorder: Recorder,
-    /// The writes with a result, and those of them that took longer than `timing.p99`.
+    /// `finished` counts the writes with a result, and `late` counts the finished writes that took
+    /// longer than `timing.p99`.
     finished: u64,
     late: u64,
     status_due: Instant,

@@ -37,7 +37,8 @@ pub struct TokenTable {
     /// Expired tokens are removed when the table has grown to this size.
     sweep_at: usize,
     /// The last entry that the log had when this process started. Entries up to it issue no token.
-    /// The term is compared first, so that an entry which replaces one of them does.
+    /// The term is compared first, so that an entry which overwrites an inherited one does issue a
+    /// token.
     inherited: (Term, RaftIndex),
     /// A time such that every entry that was committed before it is applied here.
     current_at: Option<MonoTime>,

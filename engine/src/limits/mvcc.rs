@@ -32,7 +32,8 @@ pub const PATCH_REPLAY_DIVISOR: u64 = 16;
 pub const NEIGHBOUR_VALUE_BYTES: usize = 1024;
 /// A put looks for a base among at most this many keys on each side.
 pub const NEIGHBOURS_PER_SIDE_MAX: usize = 8;
-/// Of the bases of those neighbours, a put tries at most this many.
+/// When a put looks among the neighbouring keys for a base to store its value as a patch against,
+/// it tries at most this many of their bases.
 pub const NEIGHBOUR_BASES_TRIED_MAX: usize = 2;
 /// A rebase (a search for better bases) is due when similar values of 1/n of the stored size have
 /// come or gone.
@@ -86,7 +87,8 @@ pub const COMPACTION_HASHES_KEPT: usize = 10;
 /// The most records that share one stored checksum, all of which a compaction hashes again if it
 /// removes one. A large value counts as several.
 pub const SURVIVOR_RUN_STEPS_MAX: u16 = if cfg!(test) { 3 } else { 32 };
-/// The most of those checksums that are combined into one stored checksum of a page.
+/// The most checksums of runs of records (see [`SURVIVOR_RUN_STEPS_MAX`]) that are combined into
+/// one stored checksum of a page.
 pub const SURVIVOR_PAGE_RUNS_MAX: usize = if cfg!(test) { 4 } else { 256 };
 /// Maximum compactions queued for history removal. A further one is merged into the last.
 pub const COMPACTIONS_WAITING_MAX: usize = 16;

@@ -4,7 +4,8 @@ use smallvec::SmallVec;
 
 use super::format::{self, Patch, Step};
 
-/// Usual patches fit into buffers of these sizes, which are on the stack.
+/// The capacities of the stack buffers for a value's parts and for literal bytes. Usual patches fit
+/// into them.
 const PARTS_USUAL: usize = 64;
 const LITERAL_BYTES_USUAL: usize = 256;
 

@@ -212,6 +212,6 @@ pub(crate) enum Room {
     Short = 2,
     /// Writes that add data wait for space.
     Awaited = 3,
-    /// Such writes have waited too long for space, and are refused.
+    /// Writes that add data have waited too long for disk space, and are refused.
     Exhausted = 4,
 }

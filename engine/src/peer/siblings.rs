@@ -83,9 +83,9 @@ pub(crate) struct Group {
     pub(crate) learners: BTreeSet<MemberId>,
     /// The members that are connected and have lost nothing.
     pub(crate) intact: BTreeSet<MemberId>,
-    /// Those of them that have caught up.
+    /// The members in `intact` that have caught up.
     pub(crate) in_sync: BTreeSet<MemberId>,
-    /// Whether a quorum of these voters knows this membership, and so needs no former member.
+    /// Whether a quorum of `voters` knows this membership, and so needs no former member.
     pub(crate) is_settled: bool,
 }
 
@@ -100,7 +100,8 @@ pub(crate) struct Siblings {
     pub(crate) reference: RefCell<Option<Reference>>,
     /// In `default`, each other keyspace of the process, with its last report and the time of that.
     pub(crate) reports: RefCell<BTreeMap<String, Option<(Report, MonoTime)>>>,
-    /// Set while `default` waits for this keyspace to compare its log with those of these peers.
+    /// Set while the keyspace `default` waits for this keyspace to compare its log with the logs of
+    /// the listed peers. Each peer is given by its URLs.
     pub(crate) must_compare: Cell<Option<Vec<Vec<String>>>>,
     /// In `default`, each keyspace that has compared its log, with a peer that has committed more,
     /// if it found one.

@@ -39,7 +39,8 @@ pub struct Keyspaces(BTreeMap<String, KeyspaceRecord>);
 pub struct KeyspaceRecord {
     /// How often the keyspace has been founded. It is founded again if every copy of it is lost.
     pub generation: u64,
-    /// Its first member list, until it is served.
+    /// The member list with which the keyspace is founded. It is cleared once the keyspace is
+    /// recorded as served.
     pub founders: Option<Members>,
     /// A revision that it has reached. While it is founded again after a loss, the revision to
     /// which it must jump before it serves.

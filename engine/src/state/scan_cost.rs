@@ -38,7 +38,8 @@ impl Estimator<'_> {
         compares.saturating_add(branches[0].max(branches[1]))
     }
 
-    /// The cost of a compare. Long values cost more, because equal ones are compared in full.
+    /// The cost of a transaction's compare. A long value costs more, because a stored value that
+    /// equals it is compared to its last byte.
     fn compare(&self, compare: &Compare) -> u64 {
         let each = match &compare.target_union {
             Some(TargetUnion::Value(value)) => 1 + value.len() / TXN_SCAN_KEY_VALUE_BYTES,

@@ -270,9 +270,9 @@ pub(super) async fn wait_for_intact_peers(
     }
 }
 
-/// Whether a voter is intact, and has applied the newest member list that `file` knows. An earlier
-/// release does not report the latter. It counts once it has published its client URLs, which it
-/// does after catching up.
+/// Whether a voter is intact, and has applied the newest member list that `file` knows. A voter on
+/// an earlier release does not report whether it has applied the list. It counts once it has
+/// published its client URLs, which it does after catching up.
 pub(super) fn vouches(info: &Info, file: &MemberFile) -> bool {
     let has_published =
         info.members.get(info.identity.member_id).is_some_and(Member::has_published);

@@ -24,18 +24,19 @@ pub struct WalDirectory {
 /// One member of `--initial-cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialMember {
-    /// Its `--name`.
+    /// The member's `--name`.
     pub name: String,
-    /// Its peer URLs, sorted.
+    /// The member's peer URLs, sorted.
     pub peer_urls: Vec<String>,
 }
 
 /// How a keyspace without data finds its cluster. A keyspace with data ignores the lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// Founds a cluster of these members, which include this one. Empty means this one alone.
+    /// Founds a cluster of the listed members, which include the local member. An empty list means
+    /// the local member alone.
     New(Vec<InitialMember>),
-    /// Joins the running cluster of these members, to which this one has been added.
+    /// Joins the running cluster of the listed members, to which the local member has been added.
     Existing(Vec<InitialMember>),
     /// Has the same members as the default keyspace; see `Network::wire_keyspaces`.
     Follow,

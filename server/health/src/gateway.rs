@@ -47,8 +47,8 @@ pub fn exchange(
     if body.limit() == 0 { Err(ErrorKind::FileTooLarge.into()) } else { outcome }
 }
 
-/// The descriptor of the `Request` or `Response` (`kind`) of `method`. The messages of these
-/// methods are named after them, as `RangeRequest` is.
+/// The descriptor of the `Request` or `Response` (`kind`) of `method`. The message must be named
+/// after the method, as `RangeRequest` is after `Range`.
 fn descriptor(method: Name, kind: &str) -> MessageDescriptor {
     let name = format!("etcdserverpb.{}{kind}", METHODS[method as usize].method);
     POOL.get_message_by_name(&name).expect("a message of etcd's API")

@@ -1,6 +1,6 @@
 //! Limits on configuration values and files.
 
-/// Longer unknown names get no spelling suggestion.
+/// An unknown flag, key or command with a longer name than this gets no spelling suggestion.
 pub const FLAG_NAME_CHARS_MAX: usize = 64;
 /// Minimum length at which a prefix of a known name yields that name as a suggestion.
 pub const FLAG_PREFIX_CHARS_MIN: usize = 4;
@@ -39,5 +39,6 @@ pub const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
 pub const RETENTION_BYTES_USUAL_MIN: i64 = 1_000_000;
 /// Maximum number of `--limit` flags. Each write is compared with the prefix of each.
 pub const PREFIX_LIMITS_MAX: usize = 1024;
-/// The size of `OTEL_EXPORTER_OTLP_HEADERS`. The headers of an export must fit into one frame.
+/// Maximum total size of the headers in `OTEL_EXPORTER_OTLP_HEADERS`. The headers of a trace export
+/// must fit into one HTTP/2 frame.
 pub const TRACE_HEADERS_BYTES_MAX: usize = 15_000;

@@ -15,11 +15,12 @@ use super::value::{Settings, Source, Value};
 /// What becomes of a removed flag.
 #[derive(Clone, Copy, Debug)]
 enum Fate {
-    /// Its value goes to this flag.
+    /// The removed flag's value goes to the flag with this name.
     Renamed(&'static str),
-    /// Its value goes to this feature gate.
+    /// The removed flag's value goes to the feature gate with this name.
     Gate(&'static str),
-    /// It has this type and no effect, for this reason.
+    /// The removed flag has no effect. The fields are the type of its value and the reason why it
+    /// is ignored.
     Ignored(Kind, &'static str),
 }
 

@@ -167,8 +167,9 @@ fn features(settings: &Settings) -> Result<(), String> {
     let gates = settings.gates("feature-gates");
     let lacks_gate =
         gates.is_enabled("LeaseCheckpointPersist") && !gates.is_enabled("LeaseCheckpoint");
-    // These two checks are skipped for values that come from removed flags: neither setting has an
-    // effect, and etcd 3.7 ignores the removed variables and keys.
+    // The next two checks, of the lease checkpoint gates and of `--compact-hash-check-time`, are
+    // skipped for values that come from removed flags: neither setting has an effect, and etcd 3.7
+    // ignores the removed variables and keys.
     if lacks_gate && !settings.is_inherited("feature-gates") {
         return Err("enabling feature gate LeaseCheckpointPersist requires enabling feature gate \
              LeaseCheckpoint"

@@ -86,7 +86,8 @@ impl Bundle {
         self.count == 0
     }
 
-    /// Returns the number of responses, and all of them with their prefixes.
+    /// Returns the number of responses in the bundle, and their encoding, in which each response
+    /// has its gRPC message prefix.
     pub(super) fn encode(self) -> (usize, Bytes) {
         if self.ids.is_empty() {
             return (self.count, self.bytes.into());

@@ -13,23 +13,23 @@ use ringbolt_proto::etcdserverpb::{
 
 /// A request that the connection's shard has decoded and validated.
 pub enum DecodedRequest {
-    /// That of `KV/Range`.
+    /// A `KV/Range` request.
     Range(RangeRequest),
-    /// That of `KV/Put`, `KV/DeleteRange` or `KV/Txn`.
+    /// A `KV/Put`, `KV/DeleteRange` or `KV/Txn` request.
     Write(Command),
 }
 
 /// A response that the connection's shard encodes. It shares its keys and values with the store.
 pub enum DecodedResponse {
-    /// That of `KV/Range`.
+    /// A `KV/Range` response.
     Range(RangeResponse),
-    /// That of `KV/Put`.
+    /// A `KV/Put` response.
     Put(PutResponse),
-    /// That of `KV/DeleteRange`.
+    /// A `KV/DeleteRange` response.
     DeleteRange(DeleteRangeResponse),
-    /// That of `KV/Txn`.
+    /// A `KV/Txn` response.
     Txn(TxnResponse),
-    /// That of `KV/Range`, already encoded except for its large values, which still refer to the
+    /// A `KV/Range` response, already encoded except for its large values, which still refer to the
     /// store.
     Payload(Payload),
 }

@@ -13,11 +13,11 @@ pub const SHARD_FILES: usize = 2;
 pub const KEYSPACE_FILES: usize = WAL_SEGMENTS_MAX + ADMIN_CONNECTIONS_MAX + 24;
 /// Connections that the metrics and peer ports may accept beyond the client connection limit.
 pub const ADMIN_CONNECTIONS_MAX: usize = 32;
-/// How many of those a client port may use for temporary connections (served for a few seconds
-/// above the limit) and their handshakes.
+/// How many of the [`ADMIN_CONNECTIONS_MAX`] file descriptors a client port may use for temporary
+/// connections (served for a few seconds above the connection limit) and their handshakes.
 pub const TEMPORARY_FILES: usize = crate::limits::TEMPORARY_CONNECTIONS_MIN + 8;
-/// TLS handshakes are not charged to the budget. So they are limited as if the process could have
-/// one connection per this much of its memory.
+/// TLS handshakes are not charged to the memory budget. So their number is limited as if the
+/// process could have one connection per this much of its memory.
 pub const HANDSHAKE_MEMORY_BYTES: u64 = 256 * 1024;
 /// The separate memory budget of each of the metrics and peer ports, so that health probes still
 /// work when clients have exhausted theirs.
@@ -27,26 +27,27 @@ pub const ADMIN_BUDGET_BYTES: usize = 4 * 1024 * 1024;
 pub const EARLY_PROBES_DELAY: Duration = Duration::from_secs(2);
 /// How often a start checks whether another process has given up the data directory.
 pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How often a start logs that it still waits for that lock. A process that was started twice by
-/// mistake exits before the first such line.
+/// How often a starting server logs that it still waits for the lock on the data directory. A
+/// process that was started twice by mistake exits before the first of these lines.
 pub const LOCK_LOG_INTERVAL: Duration = Duration::from_secs(15);
-/// How often the main thread checks whether a conversion has ended.
+/// How often the main thread checks whether the conversion of etcd's data directory has ended.
 pub const CONVERSION_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How often a conversion logs its progress.
+/// How often the conversion of etcd's data directory logs its progress.
 pub const CONVERSION_LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// How far each of those lines moves systemd's start timeout ahead.
+/// How far ahead systemd's start timeout is moved when the conversion of etcd's data directory
+/// begins, logs its progress or ends.
 pub const START_EXTENSION: Duration = Duration::from_secs(90);
 /// How long a starting member must at least lack a leader before systemd is told that it waits for
 /// a quorum.
 pub const QUORUM_WAIT: Duration = Duration::from_secs(5);
-/// How long a start may wait for anything else, except for loading its data, before systemd is
-/// told. This is systemd's own default timeout.
+/// How long a start may wait for anything other than a quorum or the loading of its data before
+/// systemd is told that the member is still starting. This is systemd's own default timeout.
 pub const START_JOB_TIME_MAX: Duration = Duration::from_secs(90);
 /// How long a keyspace starts before the human log format says what it waits for.
 pub const WAIT_REPORT_DELAY: Duration = Duration::from_secs(1);
-/// How often it says so again.
+/// How often the human log format repeats what a starting keyspace waits for.
 pub const WAIT_REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// How often that format looks for changes in the cluster.
+/// How often the server looks for changes in the cluster, to report them in the human log format.
 pub const EVENTS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long shutdown waits for open calls before it closes their connections.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
@@ -70,12 +71,12 @@ pub const BIND_TIME_MAX: Duration = Duration::from_secs(2);
 pub const BIND_PAUSE: Duration = Duration::from_millis(10);
 /// The shortest time between two log lines about callers that one Unix socket rejects.
 pub const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// The log warns when the fullness of a resource reaches each of these.
+/// The log warns each time the used fraction of a resource rises to one of these ratios.
 pub const FULLNESS_WARNING_RATIOS: [f64; 2] = [crate::limits::NEARLY_FULL_RATIO, 0.95];
-/// How often the fullness is compared with them.
+/// How often the used fraction of each resource is compared with [`FULLNESS_WARNING_RATIOS`].
 pub const FULLNESS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the fullness must stay below them before the log reports room again: two of
-/// kube-apiserver's compaction intervals.
+/// How long the used fraction of a resource must stay below all [`FULLNESS_WARNING_RATIOS`] before
+/// the log reports that there is room again: two of kube-apiserver's compaction intervals.
 pub const FULLNESS_CALM_TIME: Duration = Duration::from_secs(600);
 /// How often the memory limit is read.
 pub const MEMORY_LIMIT_INTERVAL: Duration = Duration::from_secs(1);

@@ -19,7 +19,7 @@ use crate::support::{Call, Harness, Server, raise_file_limit};
 const LIMIT_BYTES: u64 = 128 << 20;
 /// Just above a size class of the allocator, so the store takes all the memory that it counts.
 const VALUE_BYTES: usize = 16_400;
-/// With these many such values, the store is about 3 % below NOSPACE.
+/// With this many values of [`VALUE_BYTES`], the store is about 3 % below the NOSPACE threshold.
 const FULL_KEYS: usize = 3100;
 const SETTLE_TIME: Duration = Duration::from_secs(2);
 
@@ -53,7 +53,7 @@ impl Member {
             socket
         };
         let crowd = (0..count).map(connect).collect();
-        // The probe is accepted after all of them.
+        // The server accepts the probe after all connections of the crowd.
         let mut probe = TcpStream::connect(("127.0.0.1", self.port)).expect("it listens");
         probe.write_all(b"GET /livez HTTP/1.0\r\n\r\n").expect("it reads");
         assert!(std::io::read_to_string(probe).expect("a response").contains(" 200 OK"));

@@ -8,7 +8,7 @@ use ringbolt_proto::method::{METHODS, Name};
 
 /// A call whose request has been sent, up to HTTP/2's first window.
 pub struct Call {
-    /// It is closed with the call.
+    /// The call's connection, which is closed when the call is dropped.
     pub connection: Connection,
     received: Vec<Response>,
 }

@@ -26,7 +26,7 @@ const HOSTS: usize = 6;
 
 /// Hosts 0 to 2 have the flags of one cluster, and 3 to 5 those of another with the same names.
 pub struct Site {
-    /// Their directories.
+    /// The harness of each host, which holds the host's directory.
     pub hosts: [Harness; HOSTS],
 }
 
@@ -138,7 +138,7 @@ impl Server {
         self.log.iter().any(|line| line.to_string().contains(text))
     }
 
-    /// Waits for such a line.
+    /// Waits for a log line that contains `text`.
     pub fn await_mention(&mut self, text: &str) {
         assert!(self.read_while(text, |server| !server.mentions(text)), "{:?}", self.log.last());
     }

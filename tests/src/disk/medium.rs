@@ -86,7 +86,7 @@ pub struct Cut {
     pub writes: usize,
     /// Number of pending sectors, or blocks for the file system's own writes.
     pub sectors: usize,
-    /// How many of them were lost.
+    /// How many of the pending sectors (`sectors`) were lost.
     pub sectors_lost: usize,
     /// Start time of the last successful flush.
     pub flushed: Option<Instant>,

@@ -17,7 +17,7 @@ const PAGE_BYTES: u64 = 4096;
 
 /// A running server. It is killed when dropped.
 pub struct Server {
-    /// Its process.
+    /// The server's process.
     pub process: Process,
     socket: PathBuf,
     /// The TCP client address, as `host:port`.

@@ -65,8 +65,8 @@ impl Run {
             Accident::OldCopies => size > 1,
             Accident::Restore => self.shared.settings.modes[DEFAULT] != Mode::Memory,
             Accident::WalLost => self.shared.settings.has_wal_directory.contains(&true),
-            // These accidents must be the first of an episode: the operator makes such changes only
-            // to a cluster that is believed to be healthy.
+            // A resize or a move must be the first accident of an episode: the operator makes these
+            // changes only to a cluster that is believed to be healthy.
             Accident::Resize | Accident::Move => is_first,
             Accident::CopyBeside | Accident::Firewall => is_first && size > 1,
             Accident::FlagLeft => is_first && size > 2,

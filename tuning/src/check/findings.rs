@@ -78,7 +78,7 @@ impl Finding {
         Finding { level, check, endpoint: None, member: None, cause, next_step }
     }
 
-    /// The same finding on one member.
+    /// Returns this finding, attributed to `member`.
     pub fn at(self, member: &Member) -> Finding {
         Finding { endpoint: Some(member.endpoint.clone()), member: Some(member.label()), ..self }
     }

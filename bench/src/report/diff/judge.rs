@@ -37,7 +37,7 @@ pub struct Change {
 
 /// One measure in one report.
 struct Side<'a> {
-    /// Its value in each run that has it.
+    /// The measure's value in each run that has this measure.
     values: Vec<f64>,
     operations: Vec<&'a Operation>,
 }

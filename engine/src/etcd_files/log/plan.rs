@@ -32,7 +32,7 @@ pub struct Database {
 
 /// A log, joined with its database.
 pub struct Plan<'a> {
-    /// Its entries above `base` are consecutive, and their terms never fall.
+    /// The log. Its entries above `base` have consecutive indexes, and their terms never fall.
     pub(super) log: Log<'a>,
     /// The index and term of the last entry in the database.
     pub(super) base: (RaftIndex, Term),

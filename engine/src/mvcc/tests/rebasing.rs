@@ -27,7 +27,8 @@ fn write_scattered(mvcc: &mut Mvcc, value: impl Fn(u64) -> Vec<u8>) {
     }
 }
 
-/// The same pods: written once, grown to twice their size, and updated often.
+/// Returns three stores that end up with the same pods. In the first the pods were written once, in
+/// the second they grew to twice their size, and in the third they were updated often.
 fn histories() -> [Mvcc; 3] {
     let [once, mut grown, mut updated] = [(); 3].map(|()| Mvcc::new());
     write_scattered(&mut grown, |index| pod(index, 0)[SIZE / 2..].to_vec());
@@ -162,7 +163,8 @@ fn a_store_that_is_built_stays_small_throughout() {
     assert!(mvcc.stored_bytes() < stored_bytes_max(), "{}", mvcc.stored_bytes());
 }
 
-/// The defaults have 100 fields. Each tenant has its own text in about a fifth of them.
+/// Returns a tenant's settings, or the defaults for `None`. There are 100 fields, and each tenant
+/// has its own text in about a fifth of them.
 fn settings(tenant: Option<u64>) -> Vec<u8> {
     let is_own = noise(tenant.unwrap_or(0), 100).into_iter().map(|byte| byte < 50);
     let fields = (0..).zip(is_own).map(|(field, is_own)| {

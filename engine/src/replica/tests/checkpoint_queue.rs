@@ -12,7 +12,8 @@ use crate::replica::{Mode, Replica};
 const SECOND: Duration = Duration::from_secs(1);
 const LIMIT_BYTES: u64 = 4 * 1024 * 1024;
 
-/// Also returns the members in the order of their ids.
+/// Starts three members whose disk flushes take 100 ms. Returns the cluster, and the members'
+/// indexes in the order of their member ids.
 fn slow_cluster() -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::stopped(Mode::Safe);
     for member in 0..3 {

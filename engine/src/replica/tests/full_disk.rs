@@ -122,7 +122,7 @@ fn at_the_limit_the_calls_that_free_space_still_pass() {
             let refused = replica.propose(delete(&lock(deleted))).await;
             assert_eq!(refused, Err(Reason::NoSpace.into()));
             if deletes_jobs {
-                // These fill several segments.
+                // The following deletes fill several WAL segments.
                 for number in 0..100 {
                     replica.propose(delete(&format!("job/{number}"))).await.expect("it frees much");
                 }
@@ -139,7 +139,7 @@ fn at_the_limit_the_calls_that_free_space_still_pass() {
 }
 
 /// A leader with a larger disk lets its followers fill their WALs to the end, while no checkpoint
-/// fits there. Then one of them has to lead.
+/// fits on their disks. Then one of the followers has to lead.
 #[test]
 fn a_follower_with_a_full_wal_can_lead_the_cleanup() {
     let mut cluster = Cluster::new(Mode::Safe);

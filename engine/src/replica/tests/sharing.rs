@@ -318,7 +318,8 @@ fn bases_merge_in_the_background() {
     });
 }
 
-/// These 1.2 MB of values differ by a third, so only a rebase makes patches of them.
+/// The test writes 1.2 MB of values that differ from each other by a third, so only a rebase turns
+/// them into patches.
 #[test]
 fn a_replay_near_the_memory_limit_repeats_the_rebase() {
     let open = |io, limit_bytes| {

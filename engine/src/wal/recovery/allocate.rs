@@ -96,7 +96,8 @@ async fn adopt_reserve(context: &Context<'_>, state: &WalState) -> Result<bool, 
     let names = io.disk().read_dir(directory).await.map_err(io_error(directory))?;
     for name in names.iter().filter(|name| is_reserve(name) || name.contains(CHECKPOINT_SUFFIX)) {
         let path = directory.join(name);
-        // Each of these files indicates the next checkpoint's size, which segments must leave free.
+        // The size of a reserve or checkpoint file indicates how much space the next checkpoint
+        // needs. WAL segments must leave that space free.
         let bytes = io.disk().size(&path).await.map_err(io_error(&path))?.unwrap_or(0);
         if is_reserve(name) {
             // The reserve tracks the size of the state even if no checkpoint was ever written.

@@ -27,11 +27,11 @@ pub struct Options {
 /// A stretch of one cluster's history.
 #[derive(Clone, Copy, Debug)]
 pub struct Stretch {
-    /// What it is good for.
+    /// Whether the backups can restore this stretch of history.
     pub status: Status,
-    /// Its start. Only cluster, index, revision and time are set.
+    /// The start of the stretch of history. Only cluster, index, revision and time are set.
     pub first: Position,
-    /// Its end, in the same way.
+    /// The end of the stretch of history. Only cluster, index, revision and time are set.
     pub last: Position,
     segments: usize,
     log_bytes: u64,
@@ -40,11 +40,11 @@ pub struct Stretch {
 /// What the backups hold of a stretch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Every revision and time in it can be restored.
+    /// Every revision and time in the stretch can be restored.
     Restorable,
-    /// Its log exists, but not the state before it.
+    /// The backups hold the log of the stretch, but not the state before the stretch.
     Unrooted,
-    /// Nothing.
+    /// The backups hold nothing of the stretch.
     Gap,
 }
 

@@ -32,9 +32,9 @@ pub enum Stop {
 /// The object of a route that could not be replayed.
 #[derive(Debug)]
 pub struct Failure {
-    /// Its place in the route.
+    /// The position in the route of the object that could not be replayed.
     pub step: usize,
-    /// What is wrong with it.
+    /// What is wrong with the object.
     pub error: ReadError,
     /// The object is intact, but does not lead from the state before it to its own positions.
     pub is_mismatch: bool,

@@ -18,7 +18,8 @@ use crate::client::{CallError, Member};
 
 /// How long a report waits for a member's activity, beyond the interval.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The same for the first report, which includes connecting and logging in.
+/// How long the first report waits for a member's activity, beyond the interval. It is longer than
+/// [`PATIENCE`], because it includes connecting and logging in.
 const FIRST_PATIENCE: Duration = Duration::from_secs(8);
 
 /// The members that are being watched.

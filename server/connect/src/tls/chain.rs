@@ -26,9 +26,9 @@ use super::policies;
 /// The role in the handshake of the certificate's owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It dialed.
+    /// The certificate's owner opened the connection.
     Client,
-    /// It listens.
+    /// The certificate's owner accepted the connection.
     Server,
 }
 

@@ -27,7 +27,7 @@ pub struct Requests<'a, I> {
     input: &'a mut I,
     descriptor: MessageDescriptor,
     splitter: Splitter,
-    /// The rest of the last part of the body.
+    /// The bytes not yet consumed from the most recently received part of the HTTP body.
     unread: Bytes,
     /// Covers the text that is being read or decoded, and a message that waits for the handler.
     charge: Charge,

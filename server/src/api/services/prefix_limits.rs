@@ -35,7 +35,7 @@ const HISTORY: usize = 2;
 const WRITES: usize = 3;
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
-/// An amount of each resource before [`WRITES`].
+/// An amount of each of the resources [`KEYS`], [`BYTES`] and [`HISTORY`], at that index.
 type Amounts = [u64; WRITES];
 
 /// The limits of all keyspaces of the process.
@@ -212,7 +212,8 @@ fn check(
     Ok(claim)
 }
 
-/// The recursion is bounded, because request validation limits the nesting depth.
+/// Appends the puts in both branches of `txn` and of its nested transactions to `puts`. The
+/// recursion is bounded, because request validation limits the nesting depth.
 fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut SmallVec<[&'a PutRequest; 2]>) {
     for op in txn.success.iter().chain(&txn.failure) {
         match &op.request {

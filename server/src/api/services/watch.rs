@@ -482,8 +482,8 @@ impl WatchStream {
                 self.send_events(key, header, &batch).await?;
             }
             Some((key, Standalone::Streamed(header, events, total))) => {
-                // These chunks are copies, which each stalled stream would hold for itself, so the
-                // queue is kept short.
+                // The chunks of a streamed response are copies, which each stalled stream would
+                // hold for itself, so the stream's queue is kept short.
                 if !is_wide {
                     self.responder.set_queue_limit(WATCH_NARROW_RESPONSE_BYTES);
                 }

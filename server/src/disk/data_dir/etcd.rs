@@ -51,7 +51,7 @@ pub enum WalPlace {
     Configured,
     /// In etcd's folder, whatever `--wal-dir` says.
     Inside,
-    /// There was only the database.
+    /// The conversion found no WAL of etcd, only its database.
     Missing,
 }
 

@@ -104,8 +104,8 @@ impl Staging {
         }
         let pair = Pair::read(&self.directory, self.wal.as_deref())?;
         let Some(wal) = pair.facts.wal.as_ref().map(|wal| &wal.listing) else { return Ok(()) };
-        // The WAL directory's record identifies such leftovers, because it is the first file to be
-        // written there, and the last to be removed.
+        // The WAL directory's record identifies the leftovers of an interrupted attempt, because it
+        // is the first file to be written there, and the last to be removed.
         let is_leftover = is_resumed && pair.has_unopened_wal();
         if wal.names.is_empty() || is_leftover { Ok(()) } else { refuse(&wal.path) }
     }

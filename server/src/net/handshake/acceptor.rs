@@ -96,7 +96,7 @@ impl Acceptor {
     /// Starts the handshake of a connection from which nothing has been read. Then it waits until
     /// the listener has capacity for another, which requires that [`Acceptor::next`] is polled.
     pub async fn submit(&self, stream: Stream, client: ClientInfo) {
-        // Both real drivers can detach an unused socket.
+        // Both real (not simulated) I/O drivers can detach an unused socket.
         let Ok(socket) = stream.detach() else { return };
         let turn = self.next_thread.replace((self.next_thread.get() + 1) % self.threads.len());
         self.set_in_progress(self.in_progress.get() + 1);

@@ -85,7 +85,8 @@ fn number(bytes: &[u8], at: usize, width: usize) -> Option<usize> {
     Some(bytes.get(at..at + width)?.iter().fold(0, |number, byte| number << 8 | usize::from(*byte)))
 }
 
-/// The same suite with a hash that restores the server name.
+/// Returns `suite` with a transcript hash that undoes the masking of the server name (SNI)
+/// extension, so that it hashes what the client has sent.
 pub(super) fn restoring_suite(suite: SupportedCipherSuite) -> SupportedCipherSuite {
     static SUITES: LazyLock<Vec<SupportedCipherSuite>> =
         LazyLock::new(|| aws_lc_rs::ALL_CIPHER_SUITES.iter().map(leak_restoring).collect());

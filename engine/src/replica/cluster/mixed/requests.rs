@@ -65,7 +65,8 @@ pub(super) fn parse_ttl(response: &Response, renews: bool) -> Option<i64> {
             Some(if renews { 0 } else { -1 })
         }
         200 => {
-            // Both responses have the TTL in this field.
+            // The TTL is field 3 of both the keep-alive response and the time-to-live response. The
+            // latter is wrapped in field 1 of the body.
             let body = protobuf::Message::parse(&response.body).ok()?;
             let body = if renews { body } else { body.message(1).ok()? };
             Some(body.number(3).cast_signed().max(-1))

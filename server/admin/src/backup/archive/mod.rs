@@ -56,7 +56,7 @@ pub struct Archive {
 /// An object, and what its stored bytes must be.
 #[derive(Clone, Debug)]
 pub struct Fingerprint {
-    /// Its name and size.
+    /// The stored object's name and size.
     pub object: Object,
     /// The SHA-256 of the stored bytes, which only their writer knows.
     pub digest: Option<Digest>,

@@ -36,9 +36,9 @@ pub type Visitor<'a> = &'a mut dyn FnMut(Row) -> Result<(), String>;
 /// What a command does with the table.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Access {
-    /// It changes and creates nothing.
+    /// The command changes and creates nothing.
     Read,
-    /// It may create the database.
+    /// The command writes to the table, and may create the database.
     Write,
 }
 

@@ -35,7 +35,7 @@ use crate::rpc::error::status_of;
 pub struct EncodedList {
     /// The number of key-values, including the remainder.
     pub count: usize,
-    /// Their encoded size, including the remainder.
+    /// The encoded size of all key-values, including those in `remainder`.
     pub bytes: usize,
     /// The first key-values, in the chunks in which they are sent.
     pub(super) chunks: VecDeque<Payload>,

@@ -112,23 +112,23 @@ pub enum Command<'a> {
 /// What a command does with the directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// It uses the keyspace's directory alone.
+    /// The command uses only the keyspace's directory, and no separate WAL directory.
     UseInside,
-    /// It uses the WAL directory.
+    /// The command uses the WAL directory.
     Use,
-    /// It uses the WAL directory, and warns that writes may be missing.
+    /// The command uses the WAL directory, and warns that writes may be missing.
     Warn,
-    /// It pairs the two directories for a new WAL.
+    /// The command pairs the keyspace's directory with the WAL directory for a new WAL.
     Create,
-    /// It moves the WAL into the WAL directory.
+    /// The command moves the WAL into the WAL directory.
     Move,
-    /// It pairs the keyspace with the WAL that is there.
+    /// The command pairs the keyspace with the WAL that is already in the WAL directory.
     Adopt,
-    /// It begins a new WAL, and the member fetches the store from its peers.
+    /// The command begins a new WAL, and the member fetches the store from its peers.
     Refetch,
-    /// It begins a new WAL at the checkpoint, once the operator has accepted the loss.
+    /// The command begins a new WAL at the checkpoint, once the operator has accepted the loss.
     BeginAnew,
-    /// It changes nothing and fails.
+    /// The command changes nothing and fails.
     Refuse,
 }
 
@@ -204,8 +204,8 @@ impl Pair {
         match (self.verdict, command) {
             (Inside, _) => UseInside,
             (Paired, _) => Use,
-            // These commands give the store up together with its WAL, so the WAL must be provably
-            // its own.
+            // `convert --undo` and `--to-etcd` give the store up together with its WAL, so the WAL
+            // must provably belong to this store.
             (Moved, Convert) if !self.may_remove_wal() => Refuse,
             (Moved, _) => Use,
             // A start cannot tell the copy from a move whose source was not deleted.
