@@ -24,9 +24,9 @@ const PROGRESS_STEPS: u64 = 1000;
 /// How long a run is expected to take.
 #[derive(Clone, Copy)]
 pub enum Length {
-    /// It ends after this time.
+    /// The run ends after this time.
     Time(Duration),
-    /// It ends when [`Recorder::set_answered`] reaches this number.
+    /// The run ends when the count given to [`Recorder::set_answered`] reaches this number.
     Count(u64),
 }
 

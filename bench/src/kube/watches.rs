@@ -21,9 +21,9 @@ use crate::limits::POLL_TIME_MAX;
 
 /// The watchers of the resources that are written.
 pub struct Watches {
-    /// By connection.
+    /// The watchers, indexed by connection.
     watchers: Vec<Watcher>,
-    /// Those of all watched resources, by connection.
+    /// The watch streams of all watched resources, indexed by connection.
     streams: Vec<Stream>,
     /// The revision that the cache of each connection has reached.
     reached: Vec<i64>,

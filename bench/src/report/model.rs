@@ -108,16 +108,16 @@ pub struct Operation {
 /// The failures with one status.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Failures {
-    /// Their number.
+    /// The number of failures with this gRPC status.
     pub count: u64,
-    /// The message of the first.
+    /// The error message of the first failure.
     pub message: String,
 }
 
 /// One interval of a run.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Interval {
-    /// Its end, in seconds since the start of the run.
+    /// The end of the interval, in seconds since the start of the run.
     pub end_s: f64,
     /// Successes per second. The latencies are 0 if there was none.
     pub per_second: f64,
@@ -125,7 +125,7 @@ pub struct Interval {
     pub errors: u64,
     /// The median latency.
     pub p50_us: u64,
-    /// The 99th percentile.
+    /// The 99th percentile of the latency.
     pub p99_us: u64,
     /// The highest latency.
     pub max_us: u64,
@@ -164,13 +164,13 @@ pub enum Better {
 pub struct Step {
     /// The load that was offered.
     pub offered: u64,
-    /// Its unit, such as "requests/s" or "nodes".
+    /// The unit of `offered`, such as "requests/s" or "nodes".
     pub unit: String,
     /// The successes per second of the headline operation.
     pub per_second: f64,
-    /// Its median latency.
+    /// The median latency of the headline operation.
     pub p50_us: u64,
-    /// Its 99th percentile.
+    /// The 99th percentile of the headline operation's latency.
     pub p99_us: u64,
     /// Why the server did not hold the load. `None` if it did.
     pub missed: Option<String>,

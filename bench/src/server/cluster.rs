@@ -69,7 +69,8 @@ pub struct Layout {
 pub struct Cluster {
     /// The members, in the order of their ports.
     pub members: Vec<Server>,
-    /// Their data on [`Layout::disks`]. Fields drop in order, so it outlives the members.
+    /// The members' data directories on [`Layout::disks`]. Fields drop in order, so the directories
+    /// outlive the members.
     data: Vec<Scratch>,
     layout: Layout,
     certificates: Option<Arc<Certificates>>,
@@ -78,9 +79,9 @@ pub struct Cluster {
 /// The leader that all members agree on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Leader {
-    /// Its position in [`Cluster::members`].
+    /// The leader's position in [`Cluster::members`].
     pub index: usize,
-    /// Its Raft term.
+    /// The leader's Raft term.
     pub term: u64,
 }
 

@@ -42,13 +42,13 @@ pub const HTTP_PORT_OFFSET: u16 = 8;
 pub struct Profile {
     /// Decides on the flags. etcd and Ringbolt take the same.
     pub product: Product,
-    /// Its durability.
+    /// The server's fsync mode, which decides how durable its writes are.
     pub fsync: Fsync,
-    /// Whether it listens on a Unix socket. kine then has no TCP port.
+    /// Whether the server listens on a Unix socket. kine then has no TCP port.
     pub has_unix_socket: bool,
     /// Whether `/metrics` and `/health` have a port of their own, by `--listen-client-http-urls`.
     pub has_http_port: bool,
-    /// Whether it is started through the [`launcher`].
+    /// Whether the server is started through the [`launcher`].
     pub is_isolated: bool,
     /// What a relay at its peer URL adds to each round trip.
     pub peer_delay: Option<Duration>,

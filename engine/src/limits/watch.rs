@@ -34,9 +34,11 @@ pub const WATCH_RANGES_UNSORTED_MIN: usize = 32;
 pub const WATCH_HISTORY_EVENTS_MAX: usize = 1000;
 /// A catch-up step ends at the next revision boundary after scanning this many events.
 pub const WATCH_HISTORY_SCAN_MAX: usize = 2000;
-/// This many changes in a row without an event for a watch group are remembered, and then skipped.
+/// A run of at least this many changes without an event for a watch group is remembered as a *gap*,
+/// and then skipped.
 pub const WATCH_GAP_CHANGES_MIN: usize = if cfg!(test) { 2 } else { 32 };
-/// Most such gaps that are remembered, at about 40 bytes each. At the limit all are forgotten.
+/// Maximum number of remembered gaps (revision ranges without an event for a watch group), at about
+/// 40 bytes each. At the limit, all gaps are forgotten.
 pub const WATCH_GAPS_MAX: usize = 16 * 1024;
 /// The batch of a large revision grows in blocks of this size, so that it is never copied whole.
 pub const WATCH_BLOCK_BYTES: usize = 60 * 1024;

@@ -55,11 +55,12 @@ struct Base {
     /// Whether its size has been added to the size of the history, which happens once, when no
     /// key's newest record uses it any more.
     is_history: bool,
-    /// The highest `uses` since the base last lost half of them. `changed_in` is the rebase pass in
-    /// which it last counted as changed, which makes the next pass look at its values.
+    /// The peak of `uses`, reset whenever `uses` falls to half of the peak. `changed_in` is the
+    /// rebase pass in which the base last counted as changed, which makes the next pass look at the
+    /// values that use the base.
     uses_max: u32,
     changed_in: u16,
-    /// The epoch in which it last became an orphan.
+    /// The epoch in which the base last became an orphan.
     orphaned_in: u64,
     successor: Successor,
 }
@@ -83,7 +84,8 @@ pub(super) struct Totals {
     pub(super) bases: u64,
     pub(super) base_bytes: u64,
     pub(super) records: u64,
-    /// The size of the values of those records, and of their patches.
+    /// The total size of the values of the records that use a base. `patch_bytes` is the total size
+    /// of their patches.
     pub(super) value_bytes: u64,
     pub(super) patch_bytes: u64,
 }
@@ -173,7 +175,8 @@ impl Bases {
         self.table.get_mut(id).origin = origin;
     }
 
-    /// A slot's value and origin, to be replaced by equal ones. `None` beyond the last slot.
+    /// The value and the origin key of the base in slot `id`, which the caller may only replace by
+    /// copies of the same bytes. `None` beyond the last slot.
     pub(super) fn bytes_mut(&mut self, id: BaseId) -> Option<[&mut Bytes; 2]> {
         let base = self.table.has_slot(id).then(|| self.table.get_mut(id))?;
         Some([&mut base.bytes, &mut base.origin])
@@ -260,7 +263,8 @@ impl Bases {
         self.table.get(id).uses as usize
     }
 
-    /// The memory that a stored value takes, including its equal share of its base.
+    /// The memory that a stored value takes: its own bytes, plus the size of its base divided by
+    /// the number of records that use the base.
     pub(super) fn cost_bytes(&self, stored: &Stored) -> usize {
         let part = stored.base().map_or(0, |id| self.bytes(id).len() / self.uses(id));
         stored.own_bytes().len() + part

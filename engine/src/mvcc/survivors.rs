@@ -90,8 +90,9 @@ impl Survivors {
         (run.count, run.is_stale, page.digest) = (run.count - 1, true, None);
     }
 
-    /// Advances the digest of all survivors. Returns true once it is complete. No other record may
-    /// be left between them in `mvcc`, and none of them may be removed between the steps.
+    /// Advances the digest of all survivors (the puts that compactions have kept). Returns true
+    /// once the digest is complete. `mvcc` must hold no other record between the survivors, and no
+    /// survivor may be removed between two steps.
     pub(super) fn combine_step(
         &mut self,
         mvcc: &Mvcc,

@@ -8,7 +8,7 @@ use super::format;
 const BLOCK_BYTES: usize = 16;
 /// How far the search looks for the end of a replaced field once the base is indexed.
 const NEAR_BYTES: usize = 32;
-/// Before the base is indexed, it looks as far as the value's size divided by this.
+/// Before the base is indexed, the search looks ahead as far as the value's size divided by this.
 const FAR_DIVISOR: usize = 16;
 const NEAR_STRIDE_BYTES: usize = 4;
 /// `Search::probe` samples this many places of the value. With fewer than `PROBE_HITS_MIN` of them
@@ -97,7 +97,8 @@ impl Matcher {
 }
 
 impl Search<'_> {
-    /// The next equal block at the same distance from `done` in both.
+    /// Finds the next block that has the same bytes in the value and in the base, and lies at the
+    /// same distance from `done` in both.
     fn along(&self, done: Place) -> Option<Place> {
         let far = if self.index_bits == 0 { self.value.len() / FAR_DIVISOR } else { 0 };
         for gap in (0..=NEAR_BYTES.max(far)).step_by(NEAR_STRIDE_BYTES) {

@@ -42,7 +42,7 @@ pub(crate) struct Unanswered {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
     Tls,
-    /// It has answered the greeting in HTTP.
+    /// The server has answered the handshake's greeting in HTTP.
     Http,
 }
 

@@ -22,7 +22,7 @@ pub struct Operations {
     pub puts: u64,
     /// Deletes, whatever the number of their keys, and the keys of a revoked lease.
     pub deletes: u64,
-    /// Transactions with more than one of these operations.
+    /// Transactions with more than one operation, counting ranges, puts and deletes.
     pub txns: u64,
 }
 

@@ -37,9 +37,9 @@ use crate::wal::Wal;
 /// Why a defragmentation has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefragmentStopped {
-    /// It made the store grow, and the memory or the disk has little room left.
+    /// The defragmentation made the store grow, and the memory or the disk has little room left.
     Growth,
-    /// Its checkpoint could not be written. That is tried again.
+    /// The defragmentation's checkpoint could not be written. The checkpoint is tried again.
     Disk,
 }
 

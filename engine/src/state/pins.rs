@@ -44,7 +44,7 @@ struct Reader {
 /// The order in which pins are expired when writers need their space, lowest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Priority {
-    /// Its client has taken nothing for `PIN_STALL_TIME`.
+    /// The pin's client has taken no data for `PIN_STALL_TIME`.
     Stalled,
     /// A response, or the publishing of events.
     Read,

@@ -28,7 +28,7 @@ use crate::wal::{
 pub struct StorePaths {
     /// The keyspace's directory.
     pub directory: std::path::PathBuf,
-    /// Its separate WAL directory, if it has one.
+    /// The keyspace's separate WAL directory, if it has one.
     pub wal: Option<WalDirectory>,
 }
 

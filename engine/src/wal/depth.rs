@@ -31,11 +31,11 @@ pub(super) struct Depth {
     full_count: usize,
     /// The median latency at full depth that caused the last switch to depth 1.
     queued: Duration,
-    /// The lowest median latency since that switch, which estimates the latency of a lone write. It
-    /// decays at depth K, so that depth 1 is eventually tried again.
+    /// The lowest median latency since the last switch to depth 1, which estimates the latency of a
+    /// lone write. It decays at depth K, so that depth 1 is eventually tried again.
     alone: Duration,
-    /// For how many windows depth 1 was last chosen, and how many of those remain. `windows_left`
-    /// is 0 at depth K.
+    /// For how many windows (groups of writes) queue depth 1 was last chosen. `windows_left` is how
+    /// many of those windows remain, and is 0 at the maximum depth.
     hold_windows: u32,
     windows_left: u32,
 }

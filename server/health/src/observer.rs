@@ -106,7 +106,7 @@ impl Observer {
                 targets.push(Target::new(endpoint, answers, token));
             }
         }
-        // The configuration is the same for every TCP address.
+        // The TLS configuration is the same for every TCP address, so a placeholder URL will do.
         let any_url = Url { scheme: Scheme::Https, host: String::new(), path: String::new() };
         let tls = tls.map(|tls| tls.grpc_config(&any_url));
         let (sender, receiver) = channel();

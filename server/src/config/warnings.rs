@@ -10,7 +10,7 @@ use super::url::{BindAddress, Url};
 use super::value::Source;
 use super::{Config, Personality, effect};
 
-/// Returns all of them, in the order of the log.
+/// Returns all warnings about `config`, in the order in which they are logged.
 pub(super) fn all(config: &Config) -> Vec<Notice> {
     let mut notices = deprecated(config);
     notices.extend(effect::warnings(config));

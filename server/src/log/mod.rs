@@ -92,7 +92,8 @@ struct Head<'a> {
     message: &'a str,
     /// Gives the line a limit apart from other lines with its message. It may be empty.
     topic: &'a str,
-    /// Whether an outage causes such a line for each request.
+    /// Whether an outage would cause this log line once for each request, so that it is
+    /// rate-limited.
     is_of_outage: bool,
 }
 

@@ -104,7 +104,7 @@ pub enum RelayResponse {
         head: Vec<u8>,
         /// The batch that holds the events.
         batch: Batch,
-        /// Their indexes in it.
+        /// The indexes of the response's events in `batch`.
         events: Range<usize>,
     },
     /// Whole messages of a stream. They take the credit of one chunk.

@@ -38,15 +38,15 @@ const DEFAULT_INDEX: usize = 0;
 /// A keyspace whose replica has started, with the parts that shutdown has to stop.
 pub struct RunningKeyspace {
     index: usize,
-    /// Its name.
+    /// The keyspace's name.
     pub name: String,
-    /// Its replica, which may still be waiting for a leader.
+    /// The keyspace's replica, which may still be waiting for a leader.
     pub replica: Rc<Replica>,
-    /// Its connections on this shard.
+    /// The keyspace's connections on this shard.
     pub connections: Rc<Connections>,
-    /// The relay endpoint of its connections on other shards.
+    /// The relay endpoint of the keyspace's connections on other shards.
     pub home: Rc<Home>,
-    /// Its listeners and background tasks.
+    /// The keyspace's listeners and background tasks.
     pub tasks: RefCell<Vec<TaskHandle>>,
 }
 

@@ -50,9 +50,10 @@ pub fn warn_of_other_members(config: &Config, bootstrap: &Bootstrap, stored: &Me
     log::warn(message, fields);
 }
 
-/// The other `listed` members that the store has never had. The flag is rarely updated, so it may
-/// lack members that were added, and name those that were removed. The store keeps only the ids of
-/// removed members, so each of them excuses one unknown name.
+/// The names of the other members in `--initial-cluster` (`listed`) that the store has never had.
+/// The flag is rarely updated, so it may lack members that were added, and name members that were
+/// removed. The store keeps only the ids of removed members, so each removed id excuses one unknown
+/// name.
 fn contradicting<'a>(own: &str, listed: &'a [InitialMember], stored: &Members) -> Vec<&'a str> {
     let is_known = |listed: &InitialMember| {
         let shares_url = |urls: &[String]| urls.iter().any(|url| listed.peer_urls.contains(url));

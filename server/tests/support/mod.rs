@@ -34,7 +34,7 @@ pub const PATIENCE: Duration = Duration::from_secs(120);
 
 /// A working directory that is removed with the test.
 pub struct Harness {
-    /// Its path.
+    /// The path of the test's working directory.
     pub path: PathBuf,
     /// A command with its arguments, such as `nsenter`, that runs each program and shell.
     pub wrapper: Vec<String>,

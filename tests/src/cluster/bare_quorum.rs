@@ -53,15 +53,15 @@ const PUT_TIME_MAX: Duration = Duration::from_secs(5);
 /// What is wrong with the follower that remains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Handicap {
-    /// Its low-bandwidth link is busy with a burst of writes.
+    /// The follower's low-bandwidth link is busy with a burst of writes.
     Lagging,
-    /// It was cut off during a burst of writes, and catches up over a low-bandwidth link.
+    /// The follower was cut off during a burst of writes, and catches up over a low-bandwidth link.
     Returning,
     SlowDisk,
     HungDisk,
     Distant,
-    /// Its disk hangs just when the last write arrives. No leader can foresee that, so reads may
-    /// stall, but the leader's answers must still be current.
+    /// The follower's disk hangs just when the last write arrives. No leader can foresee that, so
+    /// reads may stall, but the leader's answers must still be current.
     Stalling,
 }
 

@@ -20,7 +20,7 @@ const SEED_SALT: u64 = 0x6673_796e_6321;
 /// One in this many restarts changes the member's mode.
 const RESTARTS_PER_CHANGE: u64 = 3;
 
-/// The situations that a batch of such runs is expected to reach.
+/// The situations that a batch of runs with mixed fsync modes is expected to reach.
 pub(super) const SITUATIONS: [&str; 4] =
     ["to-safe", "to-no-fsync", "to-safe-after-loss", "losses-beside-safe"];
 

@@ -14,7 +14,7 @@ pub(super) const KINDS: [&str; 7] =
     ["tiny-keys", "long-keys", "large-values", "families", "versions", "leases", "leased-keys"];
 /// The similar values of a family differ in whole fields of this size.
 const FIELD_BYTES: usize = 40;
-/// Long enough that none of these leases expires during a run.
+/// The TTL of the leases that fill the store. It is long enough that none expires during a run.
 const LEASE_TTL_S: i64 = 86_400;
 /// A transaction stays below this size.
 const TXN_BYTES_MAX: usize = 32 * 1024;

@@ -12,7 +12,7 @@ use crate::rig::wire::Wire;
 const END_TIME: Duration = Duration::from_secs(5);
 /// Number of clients that never read.
 const READERS: u32 = 50;
-/// The server must apply backpressure before such a client has sent this many calls.
+/// The server must apply backpressure before a client that never reads has sent this many calls.
 const READER_CALLS_MAX: u32 = 60_000;
 /// A write that blocks this long shows that the server has stopped reading.
 const NOT_READ_TIME: Duration = Duration::from_millis(500);

@@ -98,7 +98,7 @@ pub(super) struct Keyspace {
     is_removed: Cell<bool>,
     /// When the last request that succeeded was sent, on the logical clock of `Lineage::tick`.
     pub(super) served_at: Cell<u64>,
-    /// The same, for writes only.
+    /// When the last write that succeeded was sent, on the logical clock of `Lineage::tick`.
     pub(super) written_at: Cell<u64>,
 }
 

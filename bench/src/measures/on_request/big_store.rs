@@ -161,8 +161,8 @@ fn observe(
     }
 }
 
-/// Restarts after SIGTERM and checks that all keys are there. The size is that of the values, which
-/// is the same for both servers.
+/// Restarts the server after SIGTERM and checks that all keys are there. The time per GB is
+/// relative to the total size of the values, which is the same for etcd and Ringbolt.
 fn restart(server: &mut Server, keys: u64) -> io::Result<[Figure; 2]> {
     server.stop()?;
     let took = server.start()?.as_secs_f64();

@@ -51,13 +51,14 @@ pub enum Line {
 /// The changes of one revision.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Write {
-    /// Its time. The writes without one come first, and make the store as it was at the start.
+    /// The time of the write in the recording. Writes without a time come first, and recreate the
+    /// store as it was when the recording began.
     #[serde(default, skip_serializing_if = "is_default")]
     pub ms: Option<u32>,
     /// The lease whose end has deleted these keys, or 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revokes: u32,
-    /// At least one.
+    /// The changes to keys in this revision. There is at least one.
     pub changes: Vec<Change>,
 }
 
@@ -88,11 +89,11 @@ pub enum Change {
 /// What is known of a key in place of its name.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NewKey {
-    /// The number of its resource.
+    /// The number of the key's resource.
     pub resource: usize,
-    /// The key that sorts before it, or 0.
+    /// The number of the key that sorts before this key, or 0.
     pub after: u32,
-    /// Its length.
+    /// The length of the key's name.
     pub bytes: usize,
 }
 

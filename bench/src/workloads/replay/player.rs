@@ -41,7 +41,7 @@ pub struct Player<'a> {
     script: Script<'a>,
     times_ms: &'a [u32],
     speed: f64,
-    /// How many of these times have been submitted.
+    /// How many of the recorded writes have been submitted, which is the next index in `times_ms`.
     played: usize,
     lease_ttl_s: i64,
     /// By recorded number, the ids of the granted leases.

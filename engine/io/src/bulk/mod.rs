@@ -47,9 +47,9 @@ enum Writer {
 /// How much a `BulkWriter` slows itself down, to leave the disk to WAL writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Throttle {
-    /// Not at all: it writes whole chunks without a pause.
+    /// The writer writes whole chunks without a pause.
     Off,
-    /// It writes in small steps, under a rate limit that only a fast device reaches.
+    /// The writer writes in small steps, under a rate limit that only a fast device reaches.
     Rate,
     /// As `Rate`, and it also pauses after each step, in proportion to how long that step took.
     Device,

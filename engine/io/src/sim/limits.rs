@@ -16,5 +16,6 @@ pub const TURNS_WITHOUT_TIME_MAX: u64 = 1_000_000;
 const _: () = assert!(BLOCK_BYTES == crate::limits::DIRECT_ALIGN_BYTES);
 /// On average, one in this many clock reads is delayed by up to `SimConfig::work_ns`.
 pub(super) const CLOCK_READS_PER_LONG_WORK: u64 = 64;
-/// Maximum delay of the other clock reads.
+/// Maximum simulated delay of an ordinary clock read, one that is not picked for a long delay (see
+/// [`CLOCK_READS_PER_LONG_WORK`]).
 pub(super) const SHORT_WORK_NS: u64 = 2_000;

@@ -65,7 +65,7 @@ pub(super) struct Facts<'a> {
 /// How a leader with a bad disk gives up its role.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Yield {
-    /// It hands over to this voter, for this cause.
+    /// The leader transfers its leadership to this voter. The string is the cause.
     To(MemberId, &'static str),
     StepDown,
 }
@@ -116,7 +116,8 @@ impl Health {
     pub(super) fn note_voters(&self, ready: &[Voter], voters_count: usize) -> bool {
         let mut rooms: Vec<_> = ready.iter().map(|voter| voter.disk.room).collect();
         rooms.sort_unstable();
-        // The leader is one of the quorum. Without enough peers, the worst of them decides.
+        // The leader counts towards the quorum, so the `voters_count / 2` peers with the most room
+        // complete it. If fewer peers are ready, the one with the fullest disk decides.
         let room = rooms.into_iter().take(voters_count / 2).max().unwrap_or_default();
         room < self.quorum_room.replace(room)
     }

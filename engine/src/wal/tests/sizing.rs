@@ -15,8 +15,8 @@ pub(super) fn batch(index: u64, size: usize) -> Batch {
     Batch { entries: vec![entry(index, 1, size)], ..Batch::default() }
 }
 
-/// A high limit on the entry size costs no disk space until such an entry arrives. It may arrive at
-/// any moment, from a leader that first asks `has_capacity`, or from a follower that does not.
+/// A high limit on the entry size costs no disk space until a large entry arrives. One may arrive
+/// at any moment, from a leader that first asks `has_capacity`, or from a follower that does not.
 #[test]
 fn a_large_entry_gets_a_segment_of_its_own() {
     let size = |index: u64| if index % 7 < 2 { 100 * KIB + usize::from(index > 20) } else { KIB };

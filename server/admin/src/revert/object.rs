@@ -25,15 +25,15 @@ const COMPRESSED: &[u8] = b"\0k8s";
 /// What a revert needs to know of an object.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Metadata {
-    /// The hash of its UID.
+    /// The hash of the object's UID.
     #[prost(fixed64, tag = 1)]
     pub uid: u64,
     #[prost(message, repeated, tag = 2)]
     pub owners: Vec<Owner>,
-    /// It has a `deletionTimestamp`.
+    /// Whether the object has a `deletionTimestamp`.
     #[prost(bool, tag = 3)]
     pub is_terminating: bool,
-    /// The `apiVersion` in which it is stored.
+    /// The `apiVersion` in which the object is stored.
     #[prost(bytes = "vec", tag = 4)]
     pub version: Vec<u8>,
 }
@@ -49,7 +49,7 @@ pub struct Owner {
     pub kind: Vec<u8>,
     #[prost(bytes = "vec", tag = 3)]
     pub name: Vec<u8>,
-    /// Its `apiVersion` before the slash.
+    /// The owner's API group: the part of its `apiVersion` before the slash.
     #[prost(bytes = "vec", tag = 4)]
     pub group: Vec<u8>,
     #[prost(bool, tag = 5)]

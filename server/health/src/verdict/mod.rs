@@ -21,9 +21,9 @@ const LAG_MAX: u64 = 5000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum State {
-    /// It has a quorum, and nothing is wrong.
+    /// The cluster has a quorum, and nothing is wrong.
     Healthy,
-    /// It has a quorum, but something is wrong. It may refuse writes.
+    /// The cluster has a quorum, but something is wrong. It may refuse writes.
     Degraded,
     /// No member that answers has a quorum.
     NoQuorum,
@@ -46,11 +46,11 @@ pub enum Severity {
 /// One reason for a verdict.
 #[derive(Debug, Serialize)]
 pub struct Cause {
-    /// How urgent it is.
+    /// How urgent the cause is.
     pub severity: Severity,
-    /// Its subject, as `ringbolt-tuning check` names its checks.
+    /// The subject of the cause, such as "disk", named as `ringbolt-tuning check` names its checks.
     pub check: &'static str,
-    /// The member that it is about, and that member's state in a word or two.
+    /// The member that the cause is about, and that member's state in a word or two.
     #[serde(skip)]
     pub member: Option<(u64, &'static str)>,
     /// The given endpoint that has failed, if that is the cause.

@@ -26,7 +26,8 @@ pub(super) fn write(out: &mut Exposition, certificates: &[CertificateInfo]) {
 mod tests {
     use super::*;
 
-    /// Certificates with equal labels give one series with the earlier end, and labels are escaped.
+    /// Certificates with the same labels give one series with the earliest expiry time, and labels
+    /// are escaped.
     #[test]
     fn equal_labels_give_one_series() {
         let ending = |not_after| CertificateInfo {

@@ -57,7 +57,7 @@ pub struct KeyCounts {
     pub slow_reads: Counter,
     /// Durable writes of the WAL.
     pub disk_writes: Counter,
-    /// Their total time.
+    /// The total time that the durable writes of the WAL have taken.
     pub disk_ns: Counter,
 }
 

@@ -10,9 +10,9 @@ pub const LOCK_PAUSE: Duration = Duration::from_millis(50);
 pub const PEER_DIAL_TIME_MAX: Duration = Duration::from_secs(2);
 /// How long a peer that has accepted the connection may take for each part of its response.
 pub const PEER_RESPONSE_TIME_MAX: Duration = Duration::from_secs(2);
-/// How often a peer is asked whose response cannot be judged.
+/// Maximum attempts to query a peer that stays silent or whose response cannot be judged.
 pub const PEER_ATTEMPTS_MAX: usize = 3;
-/// Pause between two such attempts.
+/// Pause before querying a peer again that stayed silent or whose response could not be judged.
 pub const PEER_PAUSE: Duration = Duration::from_millis(200);
 /// Peer URLs that are asked at the same time, each by its own thread.
 pub const PEERS_AT_ONCE_MAX: usize = 64;
@@ -24,5 +24,5 @@ pub const ETCD_SEGMENT_BYTES: u64 = 64_000_000;
 pub const DATABASE_WRITE_BYTES: usize = 1024 * 1024;
 /// How much of a peer's response to `GET /version` is read.
 pub const PEER_RESPONSE_BYTES_MAX: u64 = 8 * 1024;
-/// How many header fields that response may have.
+/// Maximum number of header fields in a peer's response to `GET /version`.
 pub const PEER_RESPONSE_FIELDS_MAX: usize = 128;

@@ -37,8 +37,8 @@ pub fn sync_inherited<'a>(directories: impl IntoIterator<Item = &'a Path>) {
         let around = below.chain(directory.ancestors().map(Path::to_owned));
         all.extend(around.filter(|path| device(path) == own));
     }
-    // Errors are ignored: most of these were never changed, and may be read-only. A later write
-    // reports a failing disk.
+    // Errors are ignored: most of these directories were never changed, and may be read-only. A
+    // later write reports a failing disk.
     all.iter().for_each(|path| drop(sync_directory(path)));
 }
 

@@ -21,9 +21,9 @@ use super::{MEMBER, files, teardown};
 use crate::config::resolve_path;
 use crate::process::fatal::quoted;
 
-/// etcd's folder after the first conversion.
+/// The name under which the first conversion keeps etcd's `member` folder.
 pub const ETCD: &str = "member.etcd";
-/// The same after a further conversion, before its number.
+/// The name prefix under which later conversions keep etcd's `member` folder. A number follows it.
 const ETCD_NUMBERED: &str = "member.etcd.";
 /// The name of a folder with data that nothing may delete, before its number.
 pub const SET_ASIDE: &str = "set-aside-";

@@ -4,7 +4,8 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 use ringbolt_proto::method::{Method, Name};
 
-/// Below `--max-request-bytes`, so that such a write is proposed.
+/// The size of the one large field in a generated request. It is below `--max-request-bytes`, so
+/// that a write of this size is still proposed.
 const LARGE_BYTES: usize = 1_400_000;
 /// Just below the largest message that the server receives.
 pub const SWOLLEN_BYTES: usize = 2_000_000;

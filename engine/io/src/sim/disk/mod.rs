@@ -79,7 +79,7 @@ pub struct DiskFaults {
 pub enum Hang {
     /// Only the operations that change the disk. The others are answered from the kernel's caches.
     Changes,
-    /// All of them, as on a network file system.
+    /// All disk operations hang, including reads, as on a network file system.
     Everything,
 }
 

@@ -28,9 +28,9 @@ use crate::types::MemberId;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Opinion {
     Equal(HashKv),
-    /// It has other keys, or another revision at the same index.
+    /// The peer has different keys than this member, or a different revision at the same index.
     Differs(HashKv),
-    /// It has a lower revision, and may not have reached the same index.
+    /// The peer has a lower revision than this member, and may not have reached the same index.
     Behind(HashKv),
     Unknown,
 }
@@ -50,22 +50,23 @@ pub(super) struct Peer {
     pub(super) id: MemberId,
     pub(super) protocol: Protocol,
     pub(super) since: MonoTime,
-    /// It is etcd's leader, and another etcd can be asked in its place, or has been.
+    /// Whether this peer is the leader and runs etcd, and another etcd member can be asked for a
+    /// hash in its place, or already has been.
     pub(super) has_deputy: bool,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Record {
-    /// When it was last asked for a fresh hash.
+    /// When the peer was last asked for a fresh hash.
     asked: Option<MonoTime>,
     /// When the peer's link began, as of its last fresh hash that could be compared. A new link
     /// makes a new hash due.
     link: Option<MonoTime>,
-    /// When any of its hashes could last be compared.
+    /// When any of the peer's hashes could last be compared.
     compared: MonoTime,
-    /// The revision at which it has differed, unless it has been equal since.
+    /// The revision at which the peer's hash differed from this member's. A later match clears it.
     differs_at: Option<i64>,
-    /// The revision at which it is behind, and since when.
+    /// The revision at which the peer is behind this member, and since when.
     behind: Option<(i64, MonoTime)>,
 }
 
@@ -127,7 +128,8 @@ impl Tally {
         self.0.iter().filter(|(_, it)| it.differs_at.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// Whether the peer was equal on the link that began at `since`.
+    /// Whether the peer's hash has matched this member's on the connection that began at `since`,
+    /// with no difference outstanding.
     pub(super) fn is_proved(&self, id: MemberId, since: MonoTime) -> bool {
         self.0.get(&id).is_some_and(|it| it.link == Some(since) && it.differs_at.is_none())
     }

@@ -220,7 +220,8 @@ pub fn is_same_state(one: &Position, other: &Position) -> bool {
         && (has_hash(one) || is_same_entry(one, other))
 }
 
-/// Whether two positions at one index follow the same entry, and not only an equal one.
+/// Whether two positions at one Raft index follow the very same log entry, and not merely entries
+/// that look alike. It is the same entry if the times or the known entry digests match.
 pub(super) fn is_same_entry(one: &Position, other: &Position) -> bool {
     one.time_ns == other.time_ns
         || (one.entry_digest != 0 && one.entry_digest == other.entry_digest)

@@ -22,8 +22,8 @@ pub const BUSY_TIME_AFTER_GAP: Duration = Duration::from_secs(600);
 /// After this many transfers of the log in a row have broken off, the runner accepts a gap and
 /// takes a full backup instead.
 pub const BROKEN_TRANSFERS_MAX: u32 = 10;
-/// The first of those broken transfers must also be this long ago, so that a short overload causes
-/// no gap.
+/// The runner gives up on the log after [`BROKEN_TRANSFERS_MAX`] broken transfers only if the first
+/// one was at least this long ago, so that a short overload causes no gap in the backups.
 pub const BROKEN_TRANSFERS_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// The pause after a first failed poll. It doubles with each further failure.
@@ -44,16 +44,17 @@ pub const REPEATED_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// The time for shipping the rest of the log at a stop. Kubernetes allows 30 s by default.
 pub const STOP_TIME_MAX: Duration = Duration::from_secs(20);
 
-/// How long the runner relies on its picture of the store before it lists that again.
+/// How long the runner relies on its listing of the backup location before it lists the location
+/// again.
 pub const CATALOG_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// `/healthz` fails when a write that is this many times `--max-lag` old may not be restorable.
 pub const HEALTHY_LAGS_MAX: u32 = 3;
 /// Maximum size of a request to the metrics port.
 pub const HTTP_REQUEST_BYTES_MAX: usize = 16 * 1024;
-/// Maximum header fields of such a request.
+/// Maximum number of header fields in a request to the metrics port.
 pub const HTTP_FIELDS_MAX: usize = 100;
 /// Maximum connections of the metrics port.
 pub const HTTP_CONNECTIONS_MAX: usize = 64;
-/// The time limit for a request and its response.
+/// The time limit for a request to the metrics port and its response.
 pub const HTTP_TIME_MAX: Duration = Duration::from_secs(10);

@@ -66,7 +66,8 @@ fn expire(params: &mut CertificateParams) {
     params.not_after = rcgen::date_time_ymd(2001, 2, 3);
 }
 
-/// The same certificate as version 1, which rcgen cannot make: without its version and extensions.
+/// Converts `issued` to an X.509 version 1 certificate, which rcgen cannot make, by removing its
+/// version field and its extensions.
 fn version_1(issued: Issued, issuer: Option<&Issued>) -> Issued {
     let elements = |sequence: &[u8]| {
         let (mut rest, mut all) = (Any::from_der(sequence).unwrap().1.data, Vec::new());
