@@ -50,7 +50,7 @@ pub const LIST_INTERVAL: Duration = Duration::from_secs(5);
 pub const LIST_PAGE_KEYS: i64 = 500;
 /// The shortest time between two checks of a cache against a full list.
 pub const FULL_LIST_INTERVAL: Duration = Duration::from_secs(300);
-/// The page size of such a list.
+/// The page size of the full list against which an apiserver checks its cache.
 pub const FULL_LIST_PAGE_KEYS: i64 = 10_000;
 /// The apiserver's `--etcd-count-metric-poll-period`.
 pub const COUNT_INTERVAL: Duration = Duration::from_secs(60);
@@ -59,9 +59,9 @@ pub const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two renewals of an apiserver's record in `masterleases`, which holds its
 /// address.
 pub const RECORD_INTERVAL: Duration = Duration::from_secs(10);
-/// The TTL of that record.
+/// The TTL of an apiserver's record in `masterleases`.
 pub const RECORD_TTL_S: i64 = 15;
-/// Its size.
+/// The size of an apiserver's record in `masterleases`.
 pub const RECORD_BYTES: usize = 70;
 /// The apiserver's `--etcd-compaction-interval`.
 pub const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);

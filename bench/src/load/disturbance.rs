@@ -63,7 +63,7 @@ pub fn await_created(
     let mut scanner = Scanner::default();
     while scanner.tally.created < count {
         connection.flush()?;
-        // Each of these small messages fits in a frame, so one scanner can read all streams.
+        // Each response to a watch request fits in one frame, so one scanner can read all streams.
         connection.read_data(buffer, |bytes| scanner.scan(bytes))?;
         scanner.tally.failure.map_or(Ok(()), |reason| Err(io::Error::other(reason)))?;
     }

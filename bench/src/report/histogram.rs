@@ -6,9 +6,9 @@ use super::names::Names;
 use super::rounds::Series;
 use super::text;
 
-/// The characters of a terminal, by the eighths of a line that they fill.
+/// The characters that draw a bar on a terminal, indexed by the eighths of a line that they fill.
 pub const BLOCKS: [char; 9] = [' ', '▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
-/// The same for plain text.
+/// Replaces [`BLOCKS`] for drawing a bar in plain text.
 pub const ASCII: [char; 9] = [' ', '.', '.', '.', ':', ':', ':', '#', '#'];
 
 /// The columns after the bars, for the minimum and the mean.

@@ -12,12 +12,13 @@ const NAME_CHARACTERS: usize = 6;
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Creates it inside `parent`, which is created if needed.
+    /// Creates a directory with a random name inside `parent`, which is created if needed.
     pub fn create(parent: &Path) -> io::Result<Scratch> {
         Scratch::create_for("--directory", parent)
     }
 
-    /// The same for a `parent` that another `flag` names.
+    /// Creates a directory with a random name inside `parent`. An error message names `flag`, the
+    /// command-line flag that gave `parent`.
     pub fn create_for(flag: &str, parent: &Path) -> io::Result<Scratch> {
         let create = || {
             std::fs::create_dir_all(parent)?;

@@ -29,7 +29,7 @@ pub(crate) fn own_number(config: &Config, response: &[u8]) -> Option<u64> {
 /// The reads that have no read index yet.
 #[derive(Default)]
 pub(crate) struct ReadIndexQueue {
-    /// Their ids, ascending.
+    /// The ids of the reads that have no read index yet, in ascending order.
     reads: VecDeque<u64>,
     /// Oldest first.
     in_flight: VecDeque<Request>,

@@ -16,9 +16,10 @@ pub const MEMORY_MARGIN_DIVISOR: u64 = 16;
 pub const MEMORY_MARGIN_BYTES_MIN: u64 = 16 * 1024 * 1024;
 /// Each buffer, such as a peer's queue or the watchers' rings, may take 1/n of the free memory.
 pub const MEMORY_BUFFER_DIVISOR: u64 = 16;
-/// The size allowed for such a buffer never falls below this.
+/// The least size allowed for a buffer, such as a peer's queue, however little memory is free.
 pub const MEMORY_BUFFER_BYTES_MIN: u64 = 1024 * 1024;
-/// The entries in flight to a follower, or unapplied there, may fill this many such buffers.
+/// The entries in flight to a follower, or unapplied there, may take this many times the size
+/// allowed for one buffer (see [`MEMORY_BUFFER_DIVISOR`]).
 pub const MEMORY_BUFFERS_PER_FOLLOWER: u64 = 4;
 /// An entry of many tiny puts takes this many times its size once it is applied.
 pub const MEMORY_ENTRY_GROWTH_FACTOR: u64 = 10;
@@ -26,7 +27,8 @@ pub const MEMORY_ENTRY_GROWTH_FACTOR: u64 = 10;
 pub const MEMORY_PEAK_INTERVAL: Duration = Duration::from_millis(500);
 /// A process clears the alarm for its memory when this fraction of the limit is free again.
 pub const MEMORY_ALARM_CALM_DIVISOR: u64 = 16;
-/// That memory must have stayed free for this long before the alarm is cleared.
+/// How long enough memory (see [`MEMORY_ALARM_CALM_DIVISOR`]) must stay free before a process
+/// clears the alarm for its memory.
 pub const MEMORY_ALARM_CALM_TIME: Duration = Duration::from_secs(5);
 /// Bytes admitted and applied between two measurements of the resident memory.
 pub const MEMORY_SAMPLE_BYTES: u64 = 2 * 1024 * 1024;

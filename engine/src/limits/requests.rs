@@ -60,7 +60,8 @@ pub const LEASE_REVOKES_INTERVAL: Duration = Duration::from_micros(2500);
 pub const TIME_SLICE_MIN: Duration = Duration::from_micros(20);
 /// Under load, requests get this many times the CPU time of a low-priority background job.
 pub const TIME_SLICE_FOREGROUND_RATIO: u32 = 8;
-/// The same ratio for a job that has a deadline and is ahead of its schedule.
+/// Replaces [`TIME_SLICE_FOREGROUND_RATIO`] for a background job that has a deadline and is ahead
+/// of its schedule: requests get this many times the job's CPU time.
 pub const TIME_SLICE_PACED_RATIO: u32 = 32;
 /// While clients write, a job with a deadline rests long enough to earn a slice of this length.
 pub const TIME_SLICE_PACED: Duration = Duration::from_micros(125);

@@ -263,7 +263,8 @@ impl RevisionLog {
         &self.record(id).value
     }
 
-    /// Like `stored`, only for replacing the bytes with an equal copy.
+    /// Mutable access to a record's stored value, only for replacing its bytes with an identical
+    /// copy.
     pub(super) fn stored_mut(&mut self, id: RecordId) -> &mut Stored {
         &mut self.record_mut(id).value
     }

@@ -19,7 +19,7 @@ use crate::types::MemberId;
 /// Why a link has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkEnd {
-    /// The other side has closed it, as the end of a process does.
+    /// The peer has closed the link, as happens when its process ends.
     Closed,
     /// Nothing arrives or gets through. A refused connection then proves nothing, because a proxy
     /// may refuse connections to a peer that is only paused.

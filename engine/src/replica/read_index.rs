@@ -34,7 +34,8 @@ type ReadResult = Result<(), Error>;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Wait {
     UntilApplied,
-    /// The same, but the wait also ends while a long entry is being applied in several slices.
+    /// The read waits until its index is applied, or until the replica is in the middle of a long
+    /// entry that it applies in several slices.
     Briefly,
 }
 

@@ -25,16 +25,17 @@ use crate::types::{HistoryId, RaftIndex, Revision, Term};
 /// How a history began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Origin {
-    /// It took writes under a release without history ids.
+    /// The cluster took writes under a release without history ids.
     #[default]
     Upgrade,
-    /// Its members started empty.
+    /// The cluster's members started empty.
     Founding,
-    /// Its members started from a restore or an import of the state with this digest.
+    /// The cluster's members started from a restore or an import of the state with this digest.
     Restore(u64),
-    /// Its members were converted from etcd. This member's last entry of etcd had this term.
+    /// The cluster was converted from etcd. This member's last entry of etcd had this term.
     Conversion(Term),
-    /// `--force-new-cluster` split it off the history with this id, which is 0 if that had none.
+    /// `--force-new-cluster` split the history off an earlier one with this id, which is 0 if the
+    /// earlier one had no id.
     Force(HistoryId),
 }
 

@@ -39,8 +39,8 @@ pub(super) async fn check(
         let urls = file.members.peer_urls_of(id);
         let warn = |text, advice| tracing::warn!("peer-urls" = urls.join(","), advice, "{text}");
         match network.query(urls).await {
-            // The other process is recovering from a loss. The peers decide which of the two is the
-            // member.
+            // The process that answers at this member's peer URL is recovering from a loss. The
+            // peers decide whether that process or this one is the member.
             Ok(info) if !info.is_intact && !is_forced => {}
             Ok(info) if info.is_from(file.identity, file.history) => {
                 is_copy = !(file.is_mixed() && is_other_etcd(network, file.identity, urls).await);

@@ -28,14 +28,14 @@ pub struct LossReport {
     pub damage: Option<wal::OpenError>,
     /// The revision of the store with all entries that are kept.
     pub revision: Revision,
-    /// The term and the index of the last of those entries.
+    /// The term and the index of the last entry that a repair would keep.
     pub end: (Term, RaftIndex),
-    /// The number of keys at that revision.
+    /// The number of keys in the store after a repair.
     pub keys: u64,
     /// The intact entries that would be discarded and may each have made a revision.
     pub writes: u64,
-    /// The other intact entries of clients that would be discarded: lease grants, compactions, and
-    /// changes to users and members.
+    /// The intact entries of clients that would be discarded and are not counted in `writes`: lease
+    /// grants, compactions, and changes to users and members.
     pub other_changes: u64,
     /// The entries that are unreadable. Each may have been a write.
     pub unreadable: u64,

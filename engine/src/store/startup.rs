@@ -34,7 +34,7 @@ use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Run, Wal};
 /// A keyspace as it was found on disk.
 pub(crate) struct Restored {
     pub(crate) wal: Wal,
-    /// Its `entries` are only those that are not applied to `state`.
+    /// What was read from the WAL. Its `entries` are only those that are not applied to `state`.
     pub(crate) recovered: Recovered,
     pub(crate) state: State,
     pub(crate) history: Option<WalTerms>,

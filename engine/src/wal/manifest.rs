@@ -110,11 +110,11 @@ pub struct Manifest {
 /// The condition of the two slots when the file was loaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Slots {
-    /// Both are valid and equal apart from the serial.
+    /// Both slots are valid, and their contents are equal apart from the serial.
     Agree,
-    /// Both are valid, but one is older.
+    /// Both slots are valid, but one has older contents.
     Differ,
-    /// At most one is valid.
+    /// At most one slot is valid.
     Damaged,
 }
 

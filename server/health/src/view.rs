@@ -75,7 +75,7 @@ pub struct FailedEndpoint {
 /// One member of the cluster.
 #[derive(Default)]
 pub struct Member {
-    /// Its member ID.
+    /// The member ID.
     pub id: u64,
     /// Empty if it has never started, or if the name could not be learned.
     pub name: String,
@@ -85,52 +85,55 @@ pub struct Member {
     pub is_leader: bool,
     /// Whether it runs, and how that is known.
     pub presence: Presence,
-    /// Where it has answered, or else where it was asked in vain.
+    /// The URL at which the member has answered, or else at which it was asked in vain.
     pub url: Option<Url>,
-    /// The same URL, as the flags have it if they name it; empty if there is none.
+    /// `url` as text, spelled as in the flags if they name it; empty if `url` is `None`.
     pub endpoint: String,
-    /// Whether the flags name that URL.
+    /// Whether the flags name `url`.
     pub is_given: bool,
-    /// Its answer to `Maintenance/Status`.
+    /// The member's response to `Maintenance/Status`.
     pub status: Option<StatusResponse>,
     /// Why there is no status, in the form "cause; next step".
     pub error: Option<String>,
-    /// Empty if they could not be read.
+    /// The member's metrics; empty if they could not be read.
     pub metrics: Arc<Metrics>,
     /// Why the metrics could not be read.
     pub metrics_error: Option<String>,
     /// The metrics of the previous scrape.
     pub previous_metrics: Option<Arc<Metrics>>,
-    /// The committed entries that it has not applied.
+    /// The number of committed entries that the member has not applied.
     pub lag: Option<u64>,
     /// The outcome of a linearizable read; `None` if it could not be tried.
     pub serves_reads: Option<bool>,
-    /// A URL of it that accepts connections, which then get no answer.
+    /// A URL of the member that accepts connections but does not answer on them.
     pub mute_url: Option<String>,
 }
 
 /// Whether a member runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Presence {
-    /// It has told its status or its metrics.
+    /// The member has returned its status or its metrics.
     Answers,
-    /// It cannot be asked from here, but its peers get messages from it, or its peer URL answers.
+    /// The member cannot be queried from here, but its peers get messages from it, or its peer URL
+    /// answers.
     Heard,
-    /// Its peer URL answers, while its client URL accepts connections but answers nothing. A member
-    /// behaves like this from its start until it has a leader.
+    /// The member's peer URL answers, while its client URL accepts connections but answers nothing.
+    /// A member behaves like this from its start until it has a leader.
     Waiting,
-    /// It cannot be asked from here. Its connections are open, as a frozen member's are too.
+    /// The member cannot be queried from here. Its connections are open, but so are those of a
+    /// frozen member.
     Connected,
-    /// Nothing listens at its URL, and its peers do not hear from it.
+    /// Nothing listens at the member's URL, and its peers do not hear from it.
     Down,
-    /// It does not answer, and its peers do not hear from it.
+    /// The member does not answer, and its peers do not hear from it.
     Lost,
-    /// It does not answer, and no peer tells anything about it.
+    /// The member does not answer, and no peer reports anything about it.
     Unanswered,
-    /// It has no URL of its own that can be used here, and no peer tells anything about it.
+    /// The member has no URL of its own that can be used here, and no peer reports anything about
+    /// it.
     #[default]
     Unchecked,
-    /// It was added to the cluster, and has never started.
+    /// The member was added to the cluster, and has never started.
     NotStarted,
 }
 

@@ -110,9 +110,10 @@ pub struct Budget {
     sockets_count: AtomicUsize,
     census: Census,
     block_bytes: usize,
-    /// The sum that the shares have published for watchers.
+    /// The bytes charged to watchers, summed over what the budget's shares have published.
     watchers: AtomicUsize,
-    /// The same for all other owners.
+    /// The bytes charged to all owners other than watchers, summed over what the budget's shares
+    /// have published.
     others: AtomicUsize,
     /// The part of `others` that is output, as of each share's last publication.
     output: AtomicUsize,

@@ -291,7 +291,8 @@ mod tests {
         }
     }
 
-    /// The same for a misspelled variable, and for what a configuration file replaces.
+    /// A setting that would restrict access is refused if it would be ignored: a misspelled
+    /// environment variable, or a flag or variable that a configuration file replaces.
     #[test]
     fn ignored_variables_and_flags() {
         let tls =

@@ -29,7 +29,8 @@ pub struct Directories {
 #[derive(Clone, Debug, Deserialize, Serialize)]
 struct Directory {
     path: PathBuf,
-    /// Its device and inode, which distinguish it from anything that later takes its name.
+    /// The directory's device and inode, which distinguish it from anything that later takes its
+    /// name.
     identity: (u64, u64),
 }
 

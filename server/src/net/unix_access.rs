@@ -186,7 +186,8 @@ mod tests {
         ClientAddress { name: String::new(), credentials, groups: groups.to_vec() }
     }
 
-    /// Those named, the server's user and root are admitted. A uid never counts as a gid.
+    /// The users and groups in the access list, the server's user and root are admitted. A uid
+    /// never counts as a gid.
     #[test]
     fn only_those_named_are_admitted() {
         let rules = access("uid=10,gid=20").unwrap();

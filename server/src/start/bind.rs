@@ -204,7 +204,8 @@ fn bind_hint(error: &io::Error, address: &Address, shown: &str, flag: &str) -> S
 mod tests {
     use super::*;
 
-    /// Both errors are `PermissionDenied`, but the directory is irrelevant if `chown` failed.
+    /// A failed `chown` of a Unix socket and a denied directory both yield `PermissionDenied`, but
+    /// a hint about the directory is irrelevant if `chown` failed.
     #[test]
     fn a_denied_owner_and_a_denied_directory_get_different_hints() {
         let address = Address::Unix("/run/s".into());

@@ -17,9 +17,9 @@ use crate::version::{RELEASE, SERVER_VERSION};
 
 /// A keyspace at the moment when it begins to serve clients.
 pub struct Serving {
-    /// Its index in the configuration.
+    /// The keyspace's index in the configuration.
     pub index: usize,
-    /// The addresses of its listeners.
+    /// The addresses of the keyspace's listeners.
     pub endpoints: Endpoints,
     pub(super) keys_count: u64,
     pub(super) has_auth: bool,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-/// The sampled calls that may wait for their export. Each takes less than 3 KiB.
+/// Maximum sampled calls that wait to be exported. Each takes less than 3 KiB.
 pub const QUEUE_CALLS_MAX: usize = 4096;
-/// The calls in one export. Their spans stay below the 4 MiB that a gRPC server accepts.
+/// Maximum calls in one export. Their spans stay below the 4 MiB that a gRPC server accepts.
 pub const BATCH_CALLS_MAX: usize = 256;
 /// A longer `tracestate` is left out. W3C Trace Context asks for this size.
 pub const STATE_BYTES_MAX: usize = 512;

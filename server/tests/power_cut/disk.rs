@@ -34,7 +34,7 @@ pub struct Content {
 pub struct Disk {
     /// Each change, with the inodes that have to be synced before it is durable.
     changes: Vec<(Change, Vec<Inode>)>,
-    /// The state with all of them, which a running program sees.
+    /// The state with all `changes` applied, durable or not. A running program sees this state.
     cache: State,
 }
 

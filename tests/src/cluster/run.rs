@@ -29,8 +29,8 @@ use crate::sim::workload::Generator;
 
 /// Election timeouts within which a healed cluster must serve.
 const PROGRESS_ELECTIONS_MAX: u32 = 90;
-/// In the last this many of those election timeouts, the checker sends puts itself. The few
-/// requests of a sparse run may all have been writes without permission.
+/// During the last this many election timeouts of [`PROGRESS_ELECTIONS_MAX`], the checker sends
+/// puts itself. The few requests of a sparse run may all have been writes without permission.
 const OWN_PUTS_ELECTIONS: u32 = 5;
 /// Election timeouts without requests after which every lease has ended: the request timeout, the
 /// longest TTL, its extension by an election, and slack.
@@ -469,7 +469,8 @@ impl Run {
             return Ok(());
         }
         let mut majority = self.current();
-        // These members may yet lose data, and then need more than a bare majority.
+        // Leave out members that have a bad disk or may fail. They may yet lose data, and then need
+        // more than a bare majority.
         majority.retain(|node| Some(*node) != self.bad_disk && !self.nodes[*node].may_fail);
         let quorum = self.shared.settings.members / 2 + 1;
         // A member that has missed a membership change may not know the others.

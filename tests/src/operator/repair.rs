@@ -40,9 +40,10 @@ type Kept = [Position; 2];
 type Times = [u64; 2];
 
 impl Shared {
-    /// Whether an intact voter has links to a quorum of such voters with its member list, none of
-    /// which has a leader. The member itself must be a possible candidate: one that recovers can
-    /// have links to both sides of a fork, which rightly refuse each other.
+    /// Whether the member on `machine` and the peers that it has links to include a quorum of
+    /// voters that have its member list, have no leader and are not recovering. The member itself
+    /// must be one of them: one that recovers can have links to both sides of a fork, which rightly
+    /// refuse each other.
     fn is_stalled(&self, machine: usize, keyspace: usize) -> bool {
         let replica = |machine: usize| self.process(machine)?.replica(keyspace);
         let awaits_election = |voter: &Rc<Replica>| {

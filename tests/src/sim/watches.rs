@@ -202,8 +202,7 @@ mod tests {
         checker.received(&Message::Compacted(4), oracle.model(), 4).expect("a client requested 4");
     }
 
-    /// Likewise, an event may lack its previous value only after a compaction that a client
-    /// requested.
+    /// An event may lack its previous value only after a compaction that a client requested.
     #[test]
     fn an_unrequested_compaction_does_not_excuse_a_missing_prev_kv() {
         let (oracle, mut checker) = watched();

@@ -75,7 +75,8 @@ const FILLED_ONCE: [&str; 6] = [
     start::SMALL_KEYS,
 ];
 
-/// Most of these measures have a fixed amount of work, so their time is unknown.
+/// Estimates the run time of the measures that `--only` names. Only the Kubernetes measures run for
+/// a set time. The others do a fixed amount of work, so their time is unknown.
 pub fn estimate(setup: &Setup) -> Estimate {
     let of = |name: &str| match name.contains("Kubernetes") {
         true => Estimate::seconds(setup.options.kubernetes_seconds).times(2).times(setup.rounds),

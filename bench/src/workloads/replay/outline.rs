@@ -58,7 +58,7 @@ pub struct Outline {
 pub struct Key {
     /// Where a replay stores it.
     pub place: Place,
-    /// Its length.
+    /// The length of the key.
     pub bytes: u32,
     /// The key that sorts after it, or 0.
     next: u32,
@@ -70,9 +70,9 @@ pub struct Key {
 /// The name of a key in a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Place {
-    /// The apiserver's connection whose resource has it.
+    /// The apiserver's connection for the key's resource.
     pub connection: u8,
-    /// Its position among all keys that this resource ever has.
+    /// The key's position, in key order, among all recorded keys with the same `connection`.
     pub rank: u32,
 }
 

@@ -42,7 +42,7 @@ pub(super) fn start(plane: BulkPlane, mut job: Job) -> io::Result<()> {
     while !use_blocking && let Some(idle) = idle_threads().pop() {
         match idle.send(job) {
             Ok(()) => return Ok(()),
-            // That thread has panicked. Try the next one.
+            // The idle thread has panicked. Try the next one.
             Err(SendError(unsent)) => job = unsent,
         }
     }

@@ -46,8 +46,8 @@ fn no_ring_wait_counts_as_iowait() {
         }
         on_driver(Engine::Uring, |io, directory| async move {
             io.sleep(Duration::from_millis(5)).await;
-            // These run on a helper thread while no timer is pending, so the shard waits without a
-            // timeout.
+            // The directory syncs run on a helper thread while no timer is pending, so the shard
+            // waits without a timeout.
             for _ in 0..20 {
                 io.disk().sync_dir(&directory).await.unwrap();
             }

@@ -105,7 +105,8 @@ fn a_hurried_removal_trims_what_an_export_does_not_need() {
     assert_eq!(remove(&mut mvcc, None), [10]);
 }
 
-/// Only a value that is equal, at the same revision, is shared with the old store.
+/// An imported value shares memory with the old store only if the old store has the same bytes at
+/// the same revision.
 #[test]
 fn an_import_shares_the_values_of_the_store_that_it_replaces() {
     let (mut old, mut new) = (Mvcc::new(), Mvcc::new());

@@ -112,7 +112,7 @@ impl Network {
         request: Request,
         time_max: Duration,
     ) -> Result<Response, String> {
-        // A Ringbolt member has no such link. It is asked rarely, so no connection is kept for it.
+        // A Ringbolt peer has no etcd link. It is asked rarely, so no connection is kept for it.
         let link = self.etcd_link(peer).unwrap_or_default();
         while Rc::strong_count(&link.requests) > ETCD_REQUESTS_MAX {
             self.io.sleep(PEER_REDIAL_MIN / 4).await;

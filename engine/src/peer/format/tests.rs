@@ -156,7 +156,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
     ]
 }
 
-/// The other types of frame.
+/// Sample frames of the types that carry no `Claim`.
 fn frames_without_claim() -> Vec<Frame> {
     let entry = |index, kind| Entry { index, term: 7, kind, data: "data".into() };
     let header = Header {
@@ -217,8 +217,8 @@ fn frames_match_golden_bytes() {
     assert_eq!(decode(&[19]), Ok(None), "each type needs an example");
 }
 
-/// The codes of these values are positions in tables, or discriminants, so reordering them would
-/// change the wire format.
+/// The wire codes of the enum values below are positions in tables, or discriminants, so reordering
+/// the values would change the wire format.
 #[test]
 fn codes_are_stable() {
     assert_eq!(

@@ -43,10 +43,10 @@ pub(in crate::replica) struct Histories {
     proposed: Option<(u64, History)>,
     /// An index that was committed before this process started.
     committed_at_start: u64,
-    /// The voters at that index. A quorum of them has stored that entry; a member that was added
-    /// later need not have.
+    /// The voters at the index `committed_at_start`. A quorum of them has stored the entry at that
+    /// index; a member that was added later need not have.
     voters_at_start: BTreeSet<MemberId>,
-    /// Those of these voters whose log was last seen to end before that index.
+    /// The members of `voters_at_start` whose log was last seen to end before `committed_at_start`.
     short_voters: BTreeSet<MemberId>,
     /// When Raft found the leader's log to contradict this member's.
     diverged_at: Option<MonoTime>,

@@ -53,8 +53,8 @@ impl Follower {
 /// The ids of the followers that get no announcements.
 pub(super) fn withheld_from(all: &[Follower]) -> Vec<u64> {
     let is_withheld = |to: &&Follower| {
-        // Also a follower that would hear of the commit before its own write ends, and so gain
-        // nothing.
+        // Announcements are also withheld from a follower that would hear of the commit before its
+        // own WAL write ends, and so would gain nothing from them.
         let is_overtaken =
             |by: &Follower| to.disk_lag > by.round_trip + by.disk_lag + LATENCY_NOISE;
         all.iter().any(|it| it.id != to.id && (it.is_too_slow_for(to) || is_overtaken(it)))

@@ -146,8 +146,8 @@ impl Replica {
         checked.inspect_err(|reason| self.on_refused(&change, *reason))?;
         let names = self.other_keyspaces().concerned_by(&change, is_down);
         let result = self.propose(Command::MemberChange(change.clone())).await;
-        // Also wait if the change was made earlier, because tools treat the error of a repeated
-        // call as a success.
+        // Wait for the membership change to take effect even if the proposal failed because the
+        // change was made earlier: tools treat the error of a repeated call as a success.
         let is_made = |members: &Members| match change {
             MemberChange::Remove(id) => members.is_removed(id),
             MemberChange::Promote(id) => members.voters().any(|voter| voter.id == id),

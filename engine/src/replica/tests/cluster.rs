@@ -389,7 +389,8 @@ fn only_the_loss_of_a_quorum_is_fenced() {
     }
 }
 
-/// Such a log is as short as that of a founder. Its member must not be taken for a wiped one.
+/// A log whose only entry is the revision fence is as short as that of a founding member. A member
+/// that restarts at this point must not be taken for a wiped one.
 #[test]
 fn a_member_restarts_while_the_fence_is_the_only_entry() {
     let mut cluster = Cluster::new(Mode::Memory);

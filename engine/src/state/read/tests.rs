@@ -455,7 +455,7 @@ fn stream_chunks_add_up_to_the_unary_range() {
     let mut stream = RangeStream::open(&store.state, &parse("get k \\0")).expect("newest");
     let sizes: Vec<_> = chunks(&mut stream, &store.state).iter().map(|c| c.kvs.len()).collect();
     assert_eq!(sizes, [10, 20]);
-    // These keys sort after the others, and do not exist at the older revisions.
+    // The `kx` keys sort after the others, and do not exist at the older revisions.
     put_many(&mut store, "kx", 4 * RANGE_STEP_KEYS_MAX);
     check_streams(&store.state);
 }

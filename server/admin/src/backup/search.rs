@@ -48,7 +48,8 @@ pub struct Reached {
 pub struct Search<'a> {
     /// One message for each unusable object that was met.
     pub problems: Vec<String>,
-    /// How many of them were deleted after the listing, as by a pruning.
+    /// How many of the unusable objects in `problems` were deleted after the backups were listed,
+    /// for example by pruning.
     pub deleted_count: usize,
     source: &'a Source,
     identities: &'a Identities,

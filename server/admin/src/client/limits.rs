@@ -8,7 +8,8 @@ use ringbolt_engine::limits::PEER_FRAME_BYTES_MAX;
 pub const RESPONSE_BYTES_MAX: usize = PEER_FRAME_BYTES_MAX;
 /// Bytes that a member may send on one stream before they are read.
 pub const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
-/// The same for a connection. It is larger, so that a waiting full backup does not block the log.
+/// Bytes that a member may send on a whole connection before they are read. It exceeds a stream's
+/// window, so that a waiting full backup does not block the stream of the log.
 pub const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
 /// The default of `--dial-timeout`, as in etcdctl.
 pub const DIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(2);

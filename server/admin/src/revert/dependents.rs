@@ -16,8 +16,8 @@ use crate::text::KeySample;
 /// Tracks the existing objects that a plan writes to, in order to find what they own.
 #[derive(Default)]
 pub struct Dependents {
-    /// For the UID of each such object, whether the write deletes it or replaces it with another
-    /// UID.
+    /// For the UID of each existing object that the plan writes to, whether the write removes the
+    /// object, by deleting it or by replacing it with one that has another UID.
     written: HashMap<u64, bool>,
     /// The namespaces of the removed objects. `None` stands for cluster-scoped objects, which can
     /// own objects in any namespace.

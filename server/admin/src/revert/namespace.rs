@@ -15,7 +15,7 @@ enum Phase {
     Missing,
     Active,
     Terminating,
-    /// It exists, and may be active or terminating.
+    /// The namespace exists, but its phase cannot be read: it may be active or terminating.
     Unreadable,
 }
 

@@ -30,9 +30,9 @@ pub struct Verifier {
 /// The certificates that a chain must lead to.
 #[derive(Debug)]
 pub enum Trust {
-    /// Those of a CA file.
+    /// The certificates in a CA file.
     File(Arc<Authorities>),
-    /// Those of the system.
+    /// The system's root certificates.
     System,
     /// None: neither the chain nor the host name is checked. Only for dialing.
     Anyone,
@@ -41,13 +41,14 @@ pub enum Trust {
 /// Restrictions on the leaf's names. An empty list restricts nothing.
 #[derive(Debug, Default)]
 pub struct Names {
-    /// The CN must be one of these.
+    /// The leaf certificate's common name (CN) must be one of these names.
     pub common_names: Vec<String>,
-    /// The certificate must be valid for one of these.
+    /// The leaf certificate must be valid for one of these host names.
     pub hostnames: Vec<String>,
     /// A dialed server must be valid for this name as well as for its own.
     pub domain: Option<String>,
-    /// A dialed server must be valid for one of these, in place of the host that was dialed.
+    /// A dialed server's certificate must be valid for one of these names, in place of the host
+    /// that was dialed.
     pub instead_of_host: Option<Vec<String>>,
 }
 

@@ -70,8 +70,8 @@ pub(super) fn needs_turn(keyspace: &Keyspace, range: &RangeRequest) -> bool {
         && is_large_list(&keyspace.replica.state(), range)
 }
 
-/// Waits for the memory of the few chunks that such a range holds (see [`needs_turn`]). The memory
-/// is reserved until the charge is dropped.
+/// Waits until the budget has memory for the few chunks that a large range in key order holds at a
+/// time (see [`needs_turn`]). The memory is reserved until the charge is dropped.
 pub(super) async fn await_turn(
     keyspace: &Keyspace,
     call: &Call,

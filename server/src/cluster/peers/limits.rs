@@ -24,11 +24,12 @@ pub const UNIDENTIFIED_MAX: usize = 64;
 pub const FIRST_LINE_TIME_MAX: Duration = Duration::from_secs(5);
 /// The longest first line of a connection to the peer port.
 pub const FIRST_LINE_BYTES_MAX: usize = REQUEST_LINE_BYTES_MAX;
-/// The first pause between two looks at an incomplete first line. Each further pause doubles.
+/// The first pause between two peeks at the incomplete first line of a connection to the peer port.
+/// Each further pause doubles.
 pub const PEEK_PAUSE_MIN: Duration = Duration::from_micros(100);
-/// The longest such pause.
+/// The longest pause between two peeks at the incomplete first line of a connection.
 pub const PEEK_PAUSE_MAX: Duration = Duration::from_millis(50);
-/// Time between two equal warnings about foreign traffic on the peer port.
+/// Minimum time between two warnings with the same message about foreign traffic on the peer port.
 pub const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 const _: () = assert!(GREETING_BYTES_MAX <= FIRST_LINE_BYTES_MAX);

@@ -19,7 +19,7 @@ pub struct Request {
     pub path: String,
     /// The host of an absolute target or else the `Host` field; `:authority` in HTTP/2.
     pub host: String,
-    /// The other header fields, with lower-case names.
+    /// The header fields, with lower-case names. In HTTP/1, `Host` is left out; see `host`.
     pub fields: Vec<(String, String)>,
     /// Whether the client wants the connection to stay open after the response.
     pub keep_alive: bool,

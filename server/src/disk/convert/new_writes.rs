@@ -36,9 +36,9 @@ pub struct Fingerprint {
 
 /// The new writes in a log.
 pub struct NewWrites {
-    /// The revision before the first of them.
+    /// The revision before the first new write.
     pub after: Revision,
-    /// What they have changed, such as "keys".
+    /// What the new writes have changed, such as "keys".
     pub subjects: BTreeSet<&'static str>,
 }
 

@@ -32,9 +32,9 @@ use crate::config::keyspace::DEFAULT_NAME;
 use crate::limits::MARKER_BYTES_MAX;
 use crate::process::fatal::io_error_text;
 
-/// The name of the file.
+/// The name of the marker file, which identifies a store and gives the version of its layout.
 pub const MARKER: &str = "ringbolt";
-/// Its text while a restore or an import writes the store.
+/// The contents of the marker file while a restore or an import writes the store.
 pub(super) const UNFINISHED_TEXT: &str = "ringbolt unfinished\n";
 const PREFIX: &str = "ringbolt data ";
 /// The oldest layout.

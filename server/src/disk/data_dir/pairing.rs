@@ -119,8 +119,8 @@ impl Listing {
         names.iter().filter_map(|name| Listing::of(&path.join(name)).ok()).collect()
     }
 
-    /// Whether the directory has a file `name`. Folders do not count, because a keyspace may be
-    /// named like one of these files.
+    /// Whether the directory has a file `name`. Folders do not count, because a keyspace's folder
+    /// may have the name of a file that is looked for.
     #[must_use]
     pub fn has(&self, name: &str) -> bool {
         self.names.iter().any(|known| known == name) && !self.path.join(name).is_dir()

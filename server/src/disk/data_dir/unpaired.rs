@@ -32,7 +32,8 @@ use crate::process::fatal::{io_error_text, quoted};
 /// The record of the store's id, in `member/`. It is written when a keyspace first has its
 /// directory outside `member/`.
 pub const STORE_ID: &str = "id";
-/// The record in the directory of such a keyspace.
+/// The file that records which store owns a keyspace whose directory is outside `member/`. It is in
+/// the keyspace's directory.
 const OWNER: &str = "owner";
 const UNPAIRED: &str = "unpaired-";
 const GATHERING: &str = "unpaired.partial";
@@ -41,9 +42,9 @@ const GATHERING: &str = "unpaired.partial";
 /// `member/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// It was restored or converted, or is about to join a running cluster.
+    /// The store was restored or converted, or is about to join a running cluster.
     Replaces,
-    /// It has run before, or is about to be founded.
+    /// The store has run before, or is about to be founded.
     Continues,
 }
 
@@ -120,7 +121,8 @@ fn is_foreign(config: &Config, data: &Listing, arrival: Arrival) -> Result<bool,
     if arrival == Arrival::Replaces && owner.as_ref().is_some_and(|it| it.points_to(&member)) {
         return Ok(true);
     }
-    // That store still exists and needs the keyspace, so the general advice below would do harm.
+    // The store that owns the keyspace still exists and needs it, so the advice in the general
+    // error below would do harm.
     if let Some(owner) = owner.as_ref().filter(|it| store_id(&it.path) == Some(it.id)) {
         return Err(format!(
             "{} belongs to another store, which is in {}; correct --data-dir, or give this \
@@ -182,8 +184,8 @@ pub fn set_aside(directory: &Path) -> Result<(), String> {
     let (found, gathering) = (Listing::of(directory)?, directory.join(GATHERING));
     process::create_private_dir(&gathering).map_err(|error| io_error_text(&gathering, &error))?;
     let names = Vec::from_iter(stored_names(&found).filter(|name| !is_reserve(name)));
-    // Check for collisions before moving anything, or the advice to move that folder away would
-    // take some of these files along.
+    // Check for name collisions before moving anything. The error advises moving the `gathering`
+    // folder away, which would take along any files that had already been moved into it.
     if let Some(name) = names.iter().find(|name| gathering.join(name).symlink_metadata().is_ok()) {
         return Err(format!("{name} exists twice; move {} away", quoted(&gathering)));
     }

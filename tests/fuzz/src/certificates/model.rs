@@ -13,7 +13,8 @@ use super::description::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     Invalid,
-    /// It depends on a name with unusual syntax, or on a mapping of anyPolicy.
+    /// The model cannot decide, because validity depends on a name with unusual syntax, or on a
+    /// mapping of anyPolicy.
     Unknown,
     Valid,
 }

@@ -50,11 +50,11 @@ pub struct Encoder {
 /// What the recording has of a resource.
 #[derive(Default)]
 pub struct Resource {
-    /// Its name in the file.
+    /// The resource's name in the recording file; `None` if it is recorded without a name.
     pub name: Option<&'static str>,
-    /// The number of its changes with a time.
+    /// The number of the resource's changes that have a time.
     pub changes: usize,
-    /// The size of their keys and values.
+    /// The size of the keys and values of the changes that `changes` counts.
     pub bytes: usize,
     /// The numbers of its last puts with the sizes of their values, the newest first.
     recent: VecDeque<(usize, usize)>,

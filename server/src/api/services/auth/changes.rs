@@ -26,7 +26,8 @@ use crate::rpc::error;
 const MEMBER_TOO_OLD: &str = "ringbolt: users and roles need a release that has them on every \
                               member; upgrade or start the other members";
 
-/// Handles any of these methods. Their responses all have only a header, so one type serves.
+/// Handles every method that changes the auth store. Their responses all have only a header, so
+/// `AuthEnableResponse` serves for all of them.
 pub(super) async fn change(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthEnableResponse> {
     let change = decode(keyspace, call).await?;
     // The connection is charged for the request, but decoding has copied the names, so the copies

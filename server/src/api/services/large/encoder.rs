@@ -256,7 +256,7 @@ pub fn encode_range(response: RangeResponse, deferred: &mut Deferred) -> Payload
     payload
 }
 
-/// The same as a `RangeStreamResponse`.
+/// Encodes `response` as [`encode_range`] does, and wraps it in a `RangeStreamResponse`.
 pub fn encode_streamed_range(response: RangeResponse, deferred: &mut Deferred) -> Payload {
     let (mut message, range) = (Payload::default(), encode_range(response, deferred));
     encoding::encode_key(1, WireType::LengthDelimited, &mut message.literal);

@@ -24,7 +24,8 @@ impl Pair {
         }
     }
 
-    /// Why a snapshot of these directories can lack writes, if it can.
+    /// Why a snapshot saved from the data directory and the WAL directory can lack writes, if it
+    /// can.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         let (data, wal) = (self.data_path().display(), self.wal_path()?.display());

@@ -83,7 +83,7 @@ fn with_service(mock: Option<Rc<Mock>>, test: impl AsyncFnOnce(Client, Rc<Budget
     assert!(world.tasks_alive(server).iter().all(|(name, _)| *name != "relay stream"));
 }
 
-/// The same with a member that has `KEYS` keys.
+/// Runs `test` with a relayed connection to a member that has `KEYS` keys.
 fn with_relay(test: impl AsyncFnOnce(Client, Rc<BudgetShare>) + 'static) {
     with_service(None, async move |mut client, share| {
         for index in 0..KEYS {
