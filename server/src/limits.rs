@@ -75,20 +75,22 @@ pub const IDLE_FRAMES_BURST: u32 = 10_000;
 pub const IDLE_FRAMES_PER_S: u32 = 2_000;
 /// Frames with which a client may react to each frame we send, beyond [`IDLE_FRAMES_BURST`].
 pub const REACTIONS_PER_SENT_FRAME: u32 = 4;
-/// Most such reactions that a client can save up: enough for all its streams ending at once.
+/// Most frames that a client can save up from [`REACTIONS_PER_SENT_FRAME`]. It is enough for all of
+/// the client's streams ending at once.
 pub const REACTIONS_MAX: u32 = 1 << 20;
 /// DATA of this size on a closed stream is the rest of a request, not a flood of small frames.
 pub const LATE_PAYLOAD_BYTES_MIN: usize = 1024;
-/// A change of the initial window size visits every open stream. It takes one idle-frame token per
-/// this many streams.
+/// A change of the initial window size visits every open stream. It takes one token from the bucket
+/// of [`IDLE_FRAMES_BURST`] per this many streams.
 pub const WINDOW_CHANGES_PER_IDLE_FRAME: usize = 128;
-/// Reset tokens taken for an oversized header list, to reflect the cost of decoding it.
+/// Tokens that an oversized header list takes from the bucket of [`RESETS_BURST`], to reflect the
+/// cost of decoding the list.
 pub const OVERSIZE_HEADERS_IN_RESETS: u32 = 400;
 /// A client gets a strike for each ping that follows the previous one sooner than this.
 pub const PING_INTERVAL_MIN: Duration = Duration::from_secs(5);
 /// Replaces [`PING_INTERVAL_MIN`] while the client has no open stream.
 pub const PING_INTERVAL_WITHOUT_STREAM_MIN: Duration = Duration::from_secs(2 * 3600);
-/// Strikes that are tolerated. One more closes the connection.
+/// How many strikes for pinging too often a client may get. One more closes the connection.
 pub const PING_STRIKES_MAX: u32 = 2;
 /// The server pings a connection that has been idle this long. Source: etcd's
 /// `--grpc-keepalive-interval`.
@@ -118,7 +120,8 @@ pub const UPLOADS_ACTIVE_MAX: usize = 1024;
 /// Most unread request bytes that a connection may park, that is, hold outside its flow-control
 /// window while their handlers are busy.
 pub const PARKED_BYTES_PER_CONNECTION_MAX: usize = 16 * 1024 * 1024;
-/// Interval between attempts to park requests that did not fit.
+/// How often a connection retries to park unread requests (hold them outside its flow-control
+/// window) after there was no room for them.
 pub const PARK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a half-closed watch stream without watchers stays open. etcd keeps such a stream for as
 /// long as its connection lasts.
@@ -133,7 +136,8 @@ pub const LOG_FLUSH_TIME_MAX: Duration = Duration::from_secs(1);
 pub const LOG_MEMBER_NAMES_MAX: usize = 4096;
 /// How many lines of one kind the log's limiter admits within `LOG_REPEATS_PERIOD`.
 pub const LOG_REPEATS_MAX: u64 = 10;
-/// How often the lines that the limiter has left out are reported while they keep coming.
+/// How often the log reports the repeated lines that its rate limiter has left out, while they keep
+/// coming.
 pub const LOG_REPEATS_PERIOD: Duration = Duration::from_secs(30);
 /// A flood of repeated log lines counts as over after this time without such a line. It exceeds the
 /// default request timeout, because in an outage calls may fail only once per timeout.
@@ -169,12 +173,14 @@ const _: () = assert!(STREAM_WINDOW_BYTES <= CONNECTION_WINDOW_BYTES);
 /// Target size of the events in one watch response. The last revision is completed even if it
 /// exceeds this.
 pub const WATCH_RESPONSE_BYTES: usize = 64 * 1024;
-/// Replaces [`WATCH_RESPONSE_BYTES`] for a stream that is not part of a wide fan-out, in which
-/// events go to very many watchers at once.
+/// Replaces [`WATCH_RESPONSE_BYTES`] for a watch stream that is not part of a wide fan-out. In a
+/// wide fan-out, events go to very many watchers at once.
 pub const WATCH_NARROW_RESPONSE_BYTES: usize = 256 * 1024;
-/// Replaces [`STREAM_QUEUE_BYTES_MAX`] for such a stream: enough for one socket write.
+/// Replaces [`STREAM_QUEUE_BYTES_MAX`] for a watch stream that is not part of a wide fan-out. It is
+/// enough for one socket write.
 pub const WATCH_QUEUE_BYTES: usize = WRITE_BYTES_MAX;
-/// What the streams of a wide fan-out together may queue for one write of their connection.
+/// Most bytes that a connection's watch streams may together queue for one socket write during a
+/// wide fan-out, in which events go to very many watchers at once.
 pub const FAN_OUT_WRITE_BYTES: usize = OUTPUT_PENDING_BYTES_MAX;
 /// How many waiting streams of a wide fan-out are woken at a time when their connection has room
 /// again.
@@ -202,19 +208,20 @@ pub const RANGE_CHUNK_BYTES: usize = ringbolt_engine::limits::RANGE_CHUNK_BYTES;
 /// A response up to this size needs no capacity in the memory budget. Admission control already
 /// limits the number of such calls.
 pub const RESPONSE_EXEMPT_BYTES: usize = 64 * 1024;
-/// Replaces [`RESPONSE_EXEMPT_BYTES`] for results while calls fill the budget. It covers a
-/// transaction of Kubernetes.
+/// Replaces [`RESPONSE_EXEMPT_BYTES`] while calls fill the memory budget: a larger result then has
+/// to wait for memory. The result of a Kubernetes transaction fits in this size.
 pub const TINY_RESULT_BYTES: usize = 4 * 1024;
-/// While unsent responses fill the budget, the writes of one connection may still return this
-/// much in each [`RESPONSE_ALLOWANCE_INTERVAL`].
+/// While unsent responses fill the memory budget, each connection may still send this many bytes of
+/// responses to writes in each [`RESPONSE_ALLOWANCE_INTERVAL`].
 pub const RESPONSE_ALLOWANCE_BYTES: usize = 32 * 1024;
-/// See [`RESPONSE_ALLOWANCE_BYTES`].
+/// How often the allowances [`RESPONSE_ALLOWANCE_BYTES`] and [`IN_PROCESS_ALLOWANCE_BYTES`] are
+/// renewed.
 pub const RESPONSE_ALLOWANCE_INTERVAL: Duration = Duration::from_millis(250);
-/// Like [`RESPONSE_ALLOWANCE_BYTES`], for all gateway reads and Lock and Election calls of one
-/// shard together.
+/// While the memory budget is full, the gateway reads and the Lock and Election calls of one shard
+/// may together still take this many bytes in each [`RESPONSE_ALLOWANCE_INTERVAL`].
 pub const IN_PROCESS_ALLOWANCE_BYTES: usize = 256 * 1024;
 /// A transaction with at most this many fields decodes to about a megabyte or less, and is decoded
-/// without a reservation.
+/// without reserving memory first.
 pub const TXN_SMALL_FIELDS_MAX: usize = 2048;
 /// Extra capacity of a chunk buffer, so that a typical last key-value fits without reallocation.
 pub const CHUNK_SLACK_BYTES: usize = RANGE_CHUNK_SLACK_BYTES;
@@ -222,27 +229,30 @@ pub const CHUNK_SLACK_BYTES: usize = RANGE_CHUNK_SLACK_BYTES;
 /// If at least this many shards are *spare* (home to no keyspace), they alone serve TCP
 /// connections. A single spare shard would be busier than the home shard that it relieves.
 pub const SPARE_SHARDS_MIN: usize = 2;
-/// Before it yields, a shard takes over one connection from other shards, plus one more for each
-/// such amount of free memory budget.
+/// Limits how many connections a shard takes over from other shards before it yields: one, plus the
+/// free memory budget divided by this.
 pub const HANDOFF_BUDGET_BYTES: usize = 32 * ringbolt_io::limits::INBOX_BYTES_MAX;
 /// Most open calls that one shard may relay to one keyspace. The memory budget binds first.
 pub const RELAY_CALLS_MAX: usize = 1 << 30;
 /// The home shard keeps the allocations of this many ended calls per relay channel, for reuse.
 pub const RELAY_CALLS_REUSED_MAX: usize = 4096;
-/// A message crosses shards as a struct only if that takes at most this much memory, or no more
-/// than its encoding.
+/// A message is relayed to another shard in decoded form only if that form takes at most this much
+/// memory, or no more than the encoded message.
 pub const RELAY_DECODED_BYTES_MAX: usize = 2048;
-/// The connection's shard encodes the log entry of a write up to this size.
+/// Largest write request whose log entry is encoded in advance by the connection's shard, before
+/// the request is relayed to the keyspace's home shard.
 pub const RELAY_DRAFT_BYTES_MAX: usize = 256 * 1024;
 /// The relay's proxy returns flow-control credit to the home shard when it owes this many bytes, or
 /// [`RELAY_CREDIT_CHUNKS`] chunks. Both must be below the amounts that block the stream.
 pub const RELAY_CREDIT_BYTES: usize = STREAM_QUEUE_LOW_MEMORY_BYTES / 2;
-/// See [`RELAY_CREDIT_BYTES`].
+/// The relay's proxy returns flow-control credit to the home shard when it owes credit for this
+/// many response chunks, or for [`RELAY_CREDIT_BYTES`].
 pub const RELAY_CREDIT_CHUNKS: usize = RELAY_CHUNKS_MAX / 2;
 /// The home shard charges the responses that are on their way to another shard in steps of this
 /// size. The other shard acknowledges each step with a *receipt*, which ends its charge.
 pub const RELAY_RECEIPT_BYTES: usize = 256 * 1024;
-/// How long such a receipt waits to travel together with another message to the home shard.
+/// How long a shard may delay its receipt for relayed responses (see [`RELAY_RECEIPT_BYTES`]), so
+/// that the receipt can travel together with another message to the home shard.
 pub const RELAY_RECEIPT_DELAY: Duration = Duration::from_millis(20);
 /// Capacity of a relay mailbox. Further messages wait in the sender's outbox.
 pub const RELAY_MAILBOX_MAX: usize = 1 << 14;
@@ -252,66 +262,76 @@ pub const RELAY_BATCH_KEPT: usize = 1024;
 pub const RELAY_MESSAGES_IN_FLIGHT_MAX: usize = 8;
 /// Most chunks of one relayed response for which the proxy has not yet returned credit.
 pub const RELAY_CHUNKS_MAX: usize = 256;
-/// Most messages in one bundle. A call in process gets each of them as a separate chunk.
+/// Most watch responses in one bundle, a batch that is sent together. An in-process call gets each
+/// response as a separate chunk.
 pub const BUNDLE_MESSAGES_MAX: usize = 64;
-/// A bundle of at least this size is written to the socket before other tasks run.
+/// A bundle (batch) of watch responses of at least this size is written to the socket before other
+/// tasks run.
 pub const BUNDLE_FLUSH_BYTES: usize = 8 * 1024;
 
 /// Without `--memory-budget`, the stores must leave the memory limit divided by this for clients.
 pub const MEMORY_BUDGET_DIVISOR: u64 = 16;
 /// The least memory that the stores leave for clients without `--memory-budget`.
 pub const MEMORY_BUDGET_BYTES_MIN: u64 = 64 * 1024 * 1024;
-/// The budget is the free memory divided by this.
+/// The memory budget for clients is the free memory divided by this.
 pub const BUDGET_FREE_DIVISOR: u64 = 2;
-/// The budget begins to shrink when the resident memory comes this close to the level that raises
-/// NOSPACE.
+/// The memory budget begins to shrink when the resident memory comes this close to the level that
+/// raises NOSPACE.
 pub const BUDGET_ALARM_GAP_BYTES: u64 = 12 * 1024 * 1024;
 /// Without a control group, the default budget is at most the machine's RAM divided by this.
 pub const BUDGET_MACHINE_DIVISOR: u64 = 4;
-/// The budget does not shrink below this, so that a full store can still be read and emptied.
+/// The memory budget does not shrink below this, so that a full store can still be read and
+/// emptied.
 pub const BUDGET_SHRUNK_BYTES_MIN: usize = 8 * 1024 * 1024;
-/// How often a shard with clients resizes the budget and measures their sockets.
+/// How often a shard with clients resizes the memory budget and measures the kernel memory of their
+/// sockets.
 pub const RESIZE_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a shard resizes the budget while clients hold more than a quarter of their allowed
 /// memory.
 pub const RESIZE_BUSY_INTERVAL: Duration = Duration::from_millis(10);
-/// A shard resizes the budget and measures the sockets early once it has charged or transferred the
-/// clients' allowed memory divided by this.
+/// A shard resizes the memory budget and measures its sockets ahead of schedule once the bytes that
+/// it has charged or transferred since the last measurement exceed the clients' allowed memory
+/// divided by this.
 pub const RESIZE_GROWTH_DIVISOR: usize = 16;
-/// The time between two rounds of eviction.
+/// The time between two rounds of evicting clients when the process is short of memory.
 pub const EVICTION_ROUND_INTERVAL: Duration = RESIZE_BUSY_INTERVAL;
-/// One round of eviction ends at most the number of candidates divided by this, because their sizes
-/// are only estimates.
+/// One round of eviction ends at most the number of candidate clients divided by this, because the
+/// memory that each holds is only an estimate.
 pub const EVICTION_ROUND_DIVISOR: usize = 4;
 /// A connection younger than this may be a health probe, and is evicted only if it holds more than
 /// [`NEWCOMER_BYTES_MAX`].
 pub const NEWCOMER_TIME_MAX: Duration = Duration::from_millis(500);
-/// See [`NEWCOMER_TIME_MAX`].
+/// A connection younger than [`NEWCOMER_TIME_MAX`] is not evicted while it holds at most this much
+/// memory.
 pub const NEWCOMER_BYTES_MAX: usize = 32 * 1024;
-/// A shard's new connections above [`NEWCOMER_BYTES_MAX`] are spared too, as long as they together
-/// hold at most the memory of all clients divided by this.
+/// A shard's new connections that hold more than [`NEWCOMER_BYTES_MAX`] are still spared from
+/// eviction as long as they together hold at most the memory of all clients divided by this.
 pub const NEWCOMERS_HELD_DIVISOR: usize = 32;
 /// The kernel's memory for a socket with empty buffers.
 pub const SOCKET_BYTES: usize = 4 * 1024;
 /// The unsent data that the kernel buffers for one socket is limited to the free memory divided by
 /// this.
 pub const SOCKET_UNSENT_DIVISOR: u64 = 1024;
-/// That limit on a socket's unsent data is never lower than this.
+/// The limit on the unsent data that the kernel buffers for one socket is never lower than this.
 pub const SOCKET_UNSENT_BYTES_MIN: u64 = 32 * 1024;
-/// Sockets that are measured before other tasks run.
+/// A shard measures the kernel memory of this many sockets before it lets other tasks run.
 pub const SOCKETS_PER_STEP: usize = 256;
-/// How long the socket of an ended connection stays counted while it has unsent data.
+/// Longest time that the socket of an ended connection stays open, with its kernel memory counted,
+/// while it has unsent data.
 pub const SOCKET_DRAIN_TIME_MAX: Duration = Duration::from_secs(30);
-/// How often such a socket is checked for unsent data.
+/// How often the socket of an ended connection is checked for unsent data.
 pub const SOCKET_DRAIN_INTERVAL: Duration = Duration::from_millis(50);
-/// One result at a time may exceed the budget, up to the memory divided by this.
+/// The result of one call at a time may exceed the memory budget. Its size is limited to the
+/// process's memory limit divided by this.
 pub const RESULT_MEMORY_DIVISOR: u64 = 4;
 /// A `BudgetShare` adds its charges to the process-wide sum in blocks. A block is the budget
 /// divided by the number of shares and by this.
 pub const BUDGET_BLOCKS_PER_SHARE: usize = 128;
-/// Upper bound of such a block.
+/// Largest size of the blocks in which a `BudgetShare` adds its memory charges to the process-wide
+/// sum.
 pub const BUDGET_BLOCK_BYTES_MAX: usize = 1024 * 1024;
-/// Buffers shrink from this much on, even in a large budget. More of them would gain no speed.
+/// Buffers shrink (`Pressure::ShrinkBuffers`) once this much of the memory budget is used, however
+/// large the budget is. More buffering would gain no speed.
 pub const SHRINK_BUFFERS_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// An overdraft (the one reservation that may exceed the budget) counts towards the pressure with
 /// at most the budget divided by this.
@@ -321,14 +341,16 @@ pub const OVERDRAFT_DIVISOR: usize = 8;
 pub const SMALL_RESERVATION_DIVISOR: usize = 128;
 /// How often a shard whose calls wait for memory looks for what other shards have freed.
 pub const BUDGET_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// A client for whose request or response memory is reserved must transfer [`PACE_BYTES_MIN`] in
-/// each such interval, or it may lose the reservation.
+/// A client that has memory reserved for a request or response must transfer [`PACE_BYTES_MIN`] in
+/// each interval of this length, or it may lose the reservation.
 pub const PACE_INTERVAL: Duration = Duration::from_secs(1);
-/// See [`PACE_INTERVAL`].
+/// A client that has memory reserved for a request or response must transfer this many bytes in
+/// each [`PACE_INTERVAL`], or it may lose the reservation.
 pub const PACE_BYTES_MIN: usize = 64 * 1024;
 /// A client that holds at most this much is not refused for lack of memory.
 pub const SMALL_HOLDER_BYTES: usize = 128 * 1024;
-/// Replaces [`SMALL_HOLDER_BYTES`] for shedding if such clients alone keep the budget exhausted.
+/// If the memory budget stays exhausted although the clients above [`SMALL_HOLDER_BYTES`] are being
+/// shed (their calls are ended), clients that hold more than this are shed too.
 pub const SMALL_HOLDER_EXHAUSTED_BYTES: usize = 8 * 1024;
 /// Interval between two checks of the memory pressure, while that is high enough for shedding
 /// (ending the calls of the clients that hold the most).
@@ -336,16 +358,19 @@ pub const SHED_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a shard checks whether other shards have raised the pressure to `Pressure::Shed`. It
 /// must notice in time to publish the size of its largest client before they begin to shed.
 pub const SHED_IDLE_INTERVAL: Duration = Duration::from_millis(250);
-/// Shedding begins after this many consecutive checks at `Pressure::Shed`.
+/// Shedding (ending the calls of the clients that hold the most memory) begins after this many
+/// consecutive checks at `Pressure::Shed` or above.
 pub const SHED_CHECKS: u32 = 10;
-/// It also begins after this many consecutive checks at `Pressure::Exhausted`.
+/// Shedding begins after this many consecutive checks at `Pressure::Exhausted`, even if
+/// [`SHED_CHECKS`] has not been reached.
 pub const SHED_CHECKS_EXHAUSTED: u32 = 5;
 /// The least time between two log lines about one kind of refusal.
 pub const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a *temporary* connection is served: one that arrives when the memory budget or the open
 /// files are used up. The time is extended while it awaits a response.
 pub const TEMPORARY_TIME_MAX: Duration = Duration::from_secs(10);
-/// A shard allows one temporary connection for each such amount of the budget.
+/// A shard's limit on temporary connections (see [`TEMPORARY_TIME_MAX`]) is the memory budget
+/// divided by this.
 pub const TEMPORARY_BUDGET_BYTES: usize = 512 * 1024;
 /// The lowest limit on a shard's temporary connections. It is also their limit when the open files
 /// are used up.
@@ -362,8 +387,8 @@ pub const CALL_BYTES: usize = 1024;
 /// Memory charge of a task, in addition to its future: executor slot, waker and timer. It applies
 /// to a spawned handler and to the relay task of a stream.
 pub const TASK_BYTES: usize = 768;
-/// What one watch stream adds to its client's size when the client with the most watch memory is
-/// sought. It is about the stream's memory charge.
+/// The memory that each watch stream counts for when the server looks for the client whose watches
+/// hold the most. It roughly equals the stream's memory charge.
 pub const WATCH_STREAM_WEIGHT_BYTES: usize = 2560;
 /// Memory charge of a watcher. Its key range is charged once for all who watch it.
 pub const WATCHER_BYTES: usize = 128;
@@ -376,34 +401,38 @@ pub const WORKING_CALLS_MAX: usize = 8 * 1024;
 /// From `Pressure::Wait` on, a connection is not read while the calls that the server works on for
 /// it hold more than this.
 pub const WORKING_BYTES_LOW_MEMORY_MAX: usize = 32 * 1024;
-/// A connection may have this many unanswered reads, however many the others have.
+/// A connection may always have this many unanswered read requests, however many the other
+/// connections have.
 pub const UNANSWERED_READS_MIN: usize = 8;
-/// How long a task dispatches the calls of one read, or the messages of one relay batch, before it
-/// yields.
+/// How long a task dispatches the calls from one socket read, or the messages of one relay batch,
+/// before it yields.
 pub const DISPATCH_TIME_SLICE: Duration = Duration::from_millis(1);
-/// The reader checks [`DISPATCH_TIME_SLICE`] once per this many calls.
+/// A task that dispatches calls or relay messages checks whether [`DISPATCH_TIME_SLICE`] has passed
+/// once per this many of them.
 pub const CALLS_PER_CLOCK_CHECK: usize = 8;
-/// Longest pause before a read for [`WORKING_CALLS_MAX`], so that pings, resets and window updates
-/// still arrive.
+/// Longest pause before a socket read while a connection has too many unanswered calls (see
+/// [`WORKING_CALLS_MAX`]), so that pings, resets and window updates still arrive.
 pub const READ_PAUSE_MAX: Duration = Duration::from_millis(500);
-/// The part of a large response that is encoded at once. It fills one write.
+/// How many bytes of a large response are encoded at once. They fill one socket write.
 pub const CHUNKED_SLICE_BYTES: usize = OUTPUT_PENDING_BYTES_MAX;
 /// A write of at least this size counts as large, and small writes may overtake it. Nearly all
 /// objects of Kubernetes are smaller.
 pub const LARGE_WRITE_BYTES: u64 = 128 * 1024;
-/// Pairs of a waiting time and a window. Until a large write has waited that long, it is proposed
-/// only while the other large writes in flight are smaller than the window. The second window
-/// leaves half of the proposal queue to small writes.
+/// Pairs of a waiting time and a window in bytes. Until a large write has waited for a pair's time,
+/// it is proposed only while the other large writes in flight total less than the pair's window.
+/// The second window leaves half of the proposal queue to small writes.
 pub const LARGE_WRITE_WINDOWS: [(Duration, u64); 2] =
     [(Duration::from_millis(250), 1024 * 1024), (Duration::from_secs(1), 8 * 1024 * 1024)];
 /// For this long after a small write, more are expected, so [`LARGE_WRITE_WINDOWS`] applies.
 pub const SMALL_WRITE_RECENT: Duration = Duration::from_secs(1);
-/// How often the writes of closed calls are dropped from the backlog.
+/// How often the writes of closed calls are dropped from the backlog of writes that wait to be
+/// proposed.
 pub const BACKLOG_PURGE_INTERVAL: Duration = Duration::from_millis(50);
 /// Once the header lists of a connection's open calls take this much memory, it refuses calls with
 /// large header lists.
 pub const HEADS_PER_CONNECTION_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A header list above this size is large. One with a JWT has about a quarter of it.
+/// A header list above this size counts as large for [`HEADS_PER_CONNECTION_BYTES_MAX`]. A header
+/// list with a JWT is about a quarter of this size.
 pub const LARGE_HEAD_BYTES: usize = 8 * 1024;
 /// How long a large response pins its revision against removal by compaction. After that, a slow
 /// client's call fails if the revision is compacted.
@@ -416,19 +445,20 @@ pub const AUTH_NAME_BYTES_MAX: usize = 32 * 1024;
 /// Bytes of a snapshot file in one message. They are encoded and hashed without yielding, and a put
 /// may have to wait for one such step at each of its passes through the executor.
 pub const SNAPSHOT_MESSAGE_BYTES: usize = 32 * 1024;
-/// Memory charge of a snapshot's buffers: an open and a finished leaf, the rest of the leaf before
-/// them, and a message.
+/// Memory charge of the buffers for sending a snapshot: an open and a finished bbolt leaf, the rest
+/// of the leaf before them, and a message.
 pub const SNAPSHOT_BUFFERS_BYTES: usize =
     3 * ringbolt_engine::limits::BBOLT_LEAF_BYTES + SNAPSHOT_MESSAGE_BYTES;
 /// Most history hashes computed at once per keyspace. Each scans the whole history.
 pub const CONCURRENT_HASHES_MAX: usize = 8;
-/// How long a call of the Backup service waits for a quorum. It is below the tool's timeout.
+/// How long a call of the Backup service waits for a quorum to confirm that this member is up to
+/// date. It is below the backup tool's timeout.
 pub const BACKUP_BARRIER_TIME_MAX: Duration = Duration::from_secs(2);
-/// How long a large message of that service waits for its reservation.
+/// How long a call of the Backup service waits to reserve memory for a large message.
 pub const BACKUP_RESERVE_TIME_MAX: Duration = Duration::from_secs(30);
 /// Bytes of keys in one message of a full backup.
 pub const BACKUP_CHUNK_BYTES: usize = 64 * 1024;
-/// The memory that reading and encoding one message of the log takes.
+/// The memory that the Backup service reserves to read and encode one message of WAL entries.
 pub const BACKUP_LOG_BUFFERS_BYTES: usize = (2 * BACKUP_READS_PER_STEP + 1) * WAL_READ_BYTES;
 /// The leases, or the keys of one lease, that are checked or encoded before other tasks run.
 pub const LEASE_ENTRIES_INLINE_MAX: usize = 1000;
@@ -468,7 +498,7 @@ pub const OUTPUT_TAIL_BYTES_MAX: usize = 32 * 1024;
 pub const QUEUED_MESSAGE_BYTES: usize = 64;
 /// Interval at which certificates and keys are checked for a change.
 pub const RELOAD_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for which a changed file must stay the same before it is loaded.
+/// Time for which a changed certificate or key file must stay the same before it is loaded.
 pub const RELOAD_SETTLE_TIME: Duration = Duration::from_millis(200);
 /// Most peer URLs that a client may give one member.
 pub const PEER_URLS_MAX: usize = 64;
@@ -490,7 +520,7 @@ pub const WAITER_CALLS: usize = 8;
 pub const WAITER_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// The size of one read when a file of etcd is read or unpacked from start to end.
 pub const ETCD_FILE_READ_BYTES: usize = 1024 * 1024;
-/// Bytes that an import from a file of etcd reads between two measurements of the process.
+/// Bytes that an import from a file of etcd reads between two checks of the process's memory use.
 pub const ETCD_FILE_MEMORY_CHECK_BYTES: usize = 2 * 1024 * 1024;
 /// Most bytes that are unpacked after the last page of a database. bbolt preallocates 16 MiB.
 pub const SNAPSHOT_TAIL_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -503,7 +533,8 @@ pub const LOGGED_REQUEST_BYTES_MAX: usize = 1024;
 /// Largest size of the marker file that records the layout version of a data directory.
 pub const MARKER_BYTES_MAX: usize = 64;
 
-/// An update that grows a value by less than this passes a `--limit` on keys and bytes.
+/// An update that grows a value by fewer bytes than this is not refused by a `--limit` on keys or
+/// bytes.
 pub const LIMIT_FREE_GROWTH_BYTES: usize = 1024;
 /// For a `--limit` on history, a key with at least this many uncompacted writes counts as being
 /// rewritten in a loop.
@@ -514,10 +545,10 @@ pub const LIMIT_HISTORY_GRACE_DIVISOR: u64 = 4;
 /// How often a keyspace checks for new `--limit`s, to count their keys and to warn if they match
 /// none.
 pub const LIMIT_REVIEW_INTERVAL: Duration = Duration::from_secs(1);
-/// In a new store, the warning about a limit that matches no key waits this long after the first
-/// key is written.
+/// In a new store, the warning about a `--limit` that matches no key waits this long after the
+/// first key is written.
 pub const LIMIT_FIRST_KEYS_TIME: Duration = Duration::from_secs(60);
-/// The least time between two log lines about the refusals of one limit.
+/// The least time between two log lines about the requests that one `--limit` refuses.
 pub const LIMIT_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How much of a request is kept, to find its keys for the slow-request line.
 pub const SUBJECT_BYTES_MAX: usize = 320;
@@ -530,17 +561,21 @@ pub const TOP_INTERVALS: std::ops::RangeInclusive<Duration> =
 /// Most rows in a table of `Activity/Top`. A full table keeps only the top [`TOP_LEADERS`] rows of
 /// each column.
 pub const TOP_ROWS_MAX: usize = 1024;
-/// See [`TOP_ROWS_MAX`].
+/// When a table of `Activity/Top` is full, it keeps the rows that rank among this many highest in
+/// any column.
 pub const TOP_LEADERS: usize = 100;
-/// A longer prefix or user name is cut off.
+/// Longest key prefix or user name in `Activity/Top`. A longer one is cut off.
 pub const TOP_NAME_BYTES_MAX: usize = 200;
-/// Calls for one key below this size are counted one by one up to a rate, and then sampled.
+/// For `Activity/Top`, a single-key call of fewer bytes than this is small. Small calls are counted
+/// exactly up to [`TOP_EXACT_CALLS_PER_SECOND`], and sampled beyond that rate.
 pub const TOP_SMALL_CALL_BYTES: usize = 16 * 1024;
-/// See [`TOP_SMALL_CALL_BYTES`].
+/// How many small calls (see [`TOP_SMALL_CALL_BYTES`]) per second `Activity/Top` counts exactly.
+/// Further small calls are sampled.
 pub const TOP_EXACT_CALLS_PER_SECOND: u64 = 500;
-/// See [`TOP_SMALL_CALL_BYTES`].
+/// Beyond [`TOP_EXACT_CALLS_PER_SECOND`], `Activity/Top` counts a random one in this many small
+/// calls, and multiplies its figures by this.
 pub const TOP_SAMPLED_ONE_IN: u64 = 32;
-/// The watched ranges that are counted between two yields.
+/// `Activity/Top` counts the watchers of this many watched key ranges before it yields.
 pub const TOP_GROUPS_PER_STEP: usize = 500;
 
 /// The log and the metrics warn once this fraction of the quota, the memory or the disk is used.

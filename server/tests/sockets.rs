@@ -219,7 +219,8 @@ fn inherited_sockets_are_served_and_kept() {
     let address = tcp.local_addr().unwrap();
     let urls = format!("--listen-client-urls=unix://c.sock,http://{address}");
     let has_uring = make_driver(Engine::Uring, 0).map_err(skip::report).is_ok();
-    // Both orders: the engines need the shared socket in different blocking modes.
+    // Switch from epoll to io_uring and back, because the two engines need the inherited socket in
+    // different blocking modes.
     for engine in ["epoll", "uring", "epoll"].into_iter().filter(|e| has_uring || *e == "epoll") {
         let early = TcpStream::connect(address).unwrap();
         let flags = [&urls, &format!("--io-engine={engine}"), "--unix-allow=uid=7001"];

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub struct Server {
     /// Name used in reports.
     pub name: String,
-    /// Its process.
+    /// The server's process.
     pub process: Process,
     launcher: Launcher,
     directory: PathBuf,

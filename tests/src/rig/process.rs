@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(3);
 pub struct Launcher {
     /// The program to run.
     pub binary: PathBuf,
-    /// Its arguments.
+    /// The program's command-line arguments.
     pub args: Vec<String>,
     /// File that receives the output. Each start empties it.
     pub log: PathBuf,

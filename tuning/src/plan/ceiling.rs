@@ -7,8 +7,9 @@ use serde::Serialize;
 use super::traffic::{Cluster, Resource};
 use crate::text::whole;
 
-/// The home shard's µs per unit, on a 2 GHz Xeon: the medians of the highest rates in
-/// docs/RESULTS.md. A test compares the ceilings in docs/manual/sizing.md with them.
+/// The CPU time in µs that a keyspace's home shard spends on one operation of each kind, on a 2 GHz
+/// Xeon. The times come from the medians of the highest rates in docs/RESULTS.md. A test compares
+/// the ceilings in docs/manual/sizing.md with them.
 const HOME_SHARD_US: [(&str, f64); 6] = [
     ("writes of similar values", 48.0),
     ("writes of whole values", 82.0),
