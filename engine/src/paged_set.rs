@@ -46,7 +46,7 @@ impl<T: Ord + Clone> PagedSet<T> {
         self.pages.iter().flat_map(|page| page.iter())
     }
 
-    /// The same, by value.
+    /// Consumes the set and returns its items in ascending order.
     pub fn into_items(self) -> impl Iterator<Item = T> {
         self.pages.into_iter().flat_map(Arc::unwrap_or_clone)
     }

@@ -54,7 +54,7 @@ pub fn sanitize(
 /// A message that prost can decode.
 #[derive(Clone, Debug)]
 pub struct Sanitized {
-    /// Its encoding.
+    /// The message's protobuf encoding.
     pub bytes: Bytes,
     /// The number of its fields at all depths. A field of two bytes can decode to a struct of a
     /// hundred, so this number bounds the decoded size, and the length of `bytes` does not.

@@ -221,7 +221,8 @@ fn calls_that_time_out_without_a_quorum_show_where_they_have_waited() {
     assert_eq!(longest_stages(&called), expected.map(|line| [line; 2]).concat());
 }
 
-/// Without a leader, writes wait in the queue. The log counts most of them, and names the cause.
+/// Without a leader, writes wait in the queue until they fail. The server's log only counts most of
+/// the failed writes instead of printing each, and names the cause.
 #[test]
 fn an_outage_does_not_flood_the_log() {
     let all = harnesses("stages-flood");

@@ -38,11 +38,12 @@ pub struct Pacing {
 /// What an open loop does about requests that are overdue.
 #[derive(Clone, Copy, Debug)]
 pub enum WhenBehind {
-    /// It sends them all, however long that takes.
+    /// Sends all overdue requests, however long that takes.
     CatchUp,
-    /// It skips those that are overdue by more than this.
+    /// Skips the requests that are overdue by more than this duration.
     Skip(Duration),
-    /// It sends them, but gives up if it is behind by this much, or keeps falling further behind.
+    /// Sends the overdue requests, but gives up if the loop is behind its schedule by this
+    /// duration, or keeps falling further behind.
     GiveUp(Duration),
 }
 
@@ -51,11 +52,11 @@ pub enum WhenBehind {
 pub enum Tag {
     /// A request from [`Requests::encode`].
     Request {
-        /// Its position in [`Requests::operations`].
+        /// The position of the request's operation in [`Requests::operations`].
         operation: usize,
-        /// The number of requests before it.
+        /// The number of requests before this one.
         number: u64,
-        /// The time from which its latency counts.
+        /// The time from which the request's latency counts.
         due: Instant,
     },
     /// A call or stream that the workload has started itself, with its own number.

@@ -33,7 +33,7 @@ pub struct Pool<T> {
     poller: OwnedFd,
     /// The events of the last wait that have not been handled.
     ready: VecDeque<epoll::Event>,
-    /// The most of them that one poll handles.
+    /// The maximum number of epoll events from `ready` that one poll handles.
     reads_max: usize,
     links: Vec<Link<T>>,
     /// The links that have something to write.
@@ -251,8 +251,8 @@ impl<T: Copy> Pool<T> {
         Stream { connection, id }
     }
 
-    /// Like [`Pool::open_stream`], on a plaintext connection that has only such streams. The
-    /// messages are only counted. Each read becomes an empty reply.
+    /// Like [`Pool::open_stream`], but the stream's messages are only counted, and each socket read
+    /// becomes an empty reply. The connection must be plaintext and have only counted streams.
     pub fn open_counted_stream(&mut self, connection: usize, path: &str, tag: T) -> Stream {
         self.counted.0.resize(FANOUT_READ_BYTES, 0);
         let link = &mut self.links[connection];

@@ -43,11 +43,11 @@ pub struct Outcome {
     pub latency_us: Histogram<u64>,
     /// Number of failed calls.
     pub failed: u64,
-    /// The message of one of them.
+    /// The error message of one of the failed calls.
     pub first_error: Option<String>,
     /// Duration of the run.
     pub took: Duration,
-    /// The same results with their timeline and the client's own figures, for a report.
+    /// The results in the form for a report, with their timeline and the client's own figures.
     pub run: Run,
 }
 
@@ -108,8 +108,8 @@ struct Calls<'a> {
     first_number: u64,
     /// The key of each update in flight, by the number of its request.
     updating: HashMap<u64, OwnedKey>,
-    /// The failures by their kind. They are kept from the recorder, which would end the load
-    /// because of them.
+    /// The failed calls by their kind of error. They are not passed to the recorder, which would
+    /// end the load because of them.
     errors: BTreeMap<String, Failures>,
 }
 

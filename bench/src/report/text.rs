@@ -110,8 +110,8 @@ pub fn ratio_with_range(spread: Spread) -> String {
     factor_range(spread).map_or(median.clone(), |range| format!("{median} ({range})"))
 }
 
-/// Formats the range of a ratio whose direction has been named, such as "3.1 to 3.6". Returns
-/// `None` if its ends are equal when rounded.
+/// Formats the range of a ratio, such as "3.1 to 3.6", for text that has already said "higher" or
+/// "lower". Returns `None` if the ends of the range are equal when rounded.
 pub fn factor_range(spread: Spread) -> Option<String> {
     let [low, high] = [spread.lowest, spread.highest].map(ratio);
     let [first, second] = [spread.lowest, spread.highest].map(factor);

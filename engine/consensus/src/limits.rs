@@ -23,7 +23,7 @@ pub(crate) const ANNOUNCEMENT_SILENCE_TICKS: u64 = 2;
 /// A follower still counts as up to date if it lacks this many bytes of recent entries, however few
 /// it has stored lately. A link of 1 Mbit/s carries them in half a second.
 pub(crate) const BACKLOG_BYTES_FREE: u64 = 64 * 1024;
-/// How often the election timeout doubles while elections fail.
+/// The maximum number of times that the election timeout doubles while elections keep failing.
 pub(crate) const ELECTION_DOUBLINGS_MAX: u32 = 3;
 /// The largest term or index in a valid message. Incrementing it cannot overflow.
 pub(crate) const COUNTER_MAX: u64 = 1 << 62;

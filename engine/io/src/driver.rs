@@ -151,14 +151,14 @@ pub enum FsCall {
     Truncate {
         /// An open file.
         file: HandleId,
-        /// Its new size in bytes.
+        /// The file's new size in bytes.
         size: u64,
     },
     /// Extends an open file and preallocates its disk space.
     Allocate {
         /// An open file.
         file: HandleId,
-        /// Its new size in bytes, not less than its current size.
+        /// The file's new size in bytes, not less than its current size.
         size: u64,
     },
 }
@@ -207,7 +207,7 @@ pub enum FsResult {
     File {
         /// The handle of the opened file.
         file: HandleId,
-        /// Its size in bytes when it was opened.
+        /// The file's size in bytes when it was opened.
         size: u64,
         /// True when reads and writes bypass the page cache.
         direct: bool,

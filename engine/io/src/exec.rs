@@ -113,8 +113,8 @@ struct ReadyQueue {
 // SAFETY: every access to `queue` first asserts that it runs on the owner thread.
 // JUSTIFICATION: `Waker` must be Send + Sync; a mutex here would cost every wake-up two atomics.
 unsafe impl Send for ReadyQueue {}
-// SAFETY: as above.
-// JUSTIFICATION: as above.
+// SAFETY: every access to `queue` first asserts that it runs on the owner thread.
+// JUSTIFICATION: `Waker` must be Send + Sync; a mutex here would cost every wake-up two atomics.
 unsafe impl Sync for ReadyQueue {}
 
 impl ReadyQueue {

@@ -82,7 +82,8 @@ pub const RING_COMPLETIONS: u32 = 8192;
 /// How long the number of open files is cached when it has to be counted by listing them. Source:
 /// etcd `monitorFileDescriptor`.
 pub const OPEN_FILES_AGE_MAX: Duration = Duration::from_secs(600);
-/// A smaller number of open files is not cached: counting them takes less than a millisecond.
+/// The number of open files is cached only if it is at least this large. Counting fewer files takes
+/// less than a millisecond.
 pub const OPEN_FILES_CACHED_MIN: u64 = 4096;
 /// Send buffer size of a connected Unix socket. With the kernel's default, a large response blocks
 /// on its reader a dozen times, and those waits take longer than the reading.
@@ -102,7 +103,8 @@ const _: () = assert!(RING_COMPLETIONS as usize > 4 * RING_BUFFERS as usize);
 /// The default shard count includes at most this many extra shards, which own no keyspace and only
 /// serve connections.
 pub const EXTRA_SHARDS_MAX: usize = 6;
-/// The memory that the process must have for each such extra shard.
+/// The default shard count includes at most one extra shard (one that only serves connections) for
+/// each this many bytes of the process's memory.
 pub const EXTRA_SHARD_MEMORY_BYTES: u64 = 512 * 1024 * 1024;
 /// How often freed memory is returned to the OS. Shorter than mimalloc's own delay of one second.
 pub const PURGE_INTERVAL: Duration = Duration::from_millis(800);
@@ -114,8 +116,9 @@ pub const PURGE_BUSY_DIVISOR: u32 = 4;
 /// How long a busy process keeps freed memory at a stretch. Kubernetes compacts, and so frees its
 /// history, every five minutes.
 pub const PURGE_KEEP_TIME: Duration = Duration::from_secs(600);
-/// How long a busy process then returns freed memory as usual. Only during this pause can the store
-/// tell whether its memory is fragmented, so that it should relocate its values.
+/// How long a busy process returns freed memory to the OS after each [`PURGE_KEEP_TIME`] of keeping
+/// it. Only during this pause can the store tell whether its memory is fragmented, so that it
+/// should relocate its values.
 pub const PURGE_KEEP_PAUSE: Duration = Duration::from_secs(5);
 
 /// Maximum chunks of one bulk job in flight between the shard and the worker thread.
@@ -125,7 +128,8 @@ pub const BULK_RATE_BYTES_PER_S: u64 = 128 * 1024 * 1024;
 /// With `Throttle::Device`, a bulk job pauses after each write for this multiple of the time that
 /// the write took. Two of three WAL writes then find the device free.
 pub const BULK_REST_FACTOR: u32 = 2;
-/// The longest such pause, so that one stall of the device does not delay the job threefold.
+/// The longest pause of a bulk job after a write (see [`BULK_REST_FACTOR`]), so that one stall of
+/// the device does not delay the job threefold.
 pub const BULK_REST_MAX: Duration = Duration::from_millis(100);
 /// Nice increment of the threads that write checkpoints.
 pub const BULK_NICE: i32 = 5;
@@ -148,13 +152,15 @@ pub const BULK_MEMLOCK_BYTES_MIN: u64 = 512 * 1024;
 /// The initial size of the string buffer for looking up a user or group. It doubles until the entry
 /// fits.
 pub const ACCOUNT_BYTES_FIRST: usize = 4096;
-/// The largest such buffer. A group's entry lists all its members.
+/// The maximum size of the string buffer for looking up a user or group. A group's entry lists all
+/// its members.
 pub const ACCOUNT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// An executor pass (the tasks between two driver polls) that takes longer than this is reported,
 /// because it delays a heartbeat of 20 ms by a whole interval.
 pub const LONG_PASS_TIME: Duration = Duration::from_millis(25);
-/// For this long after such a report, only a still longer pass is reported.
+/// For this long after an executor pass was reported for exceeding [`LONG_PASS_TIME`], only a still
+/// longer pass is reported.
 pub const LONG_PASS_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// The most topics that one `WarningLimiter` admits within its interval. This is enough for one
 /// warning about each member of the largest cluster.

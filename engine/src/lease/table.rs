@@ -55,7 +55,7 @@ impl Lease {
         &self.keys
     }
 
-    /// Their total size.
+    /// The total size of the keys that are attached to this lease.
     #[must_use]
     pub fn key_bytes(&self) -> usize {
         self.key_bytes

@@ -61,8 +61,9 @@ pub const WAL_SEGMENTS_MAX: usize = 240;
 pub const WAL_TAIL_RESERVE_BYTES: u64 = 64 * 1024;
 /// A full disk still has space for the tombstones of this many keys.
 pub const DISK_TOMBSTONES_MAX: u64 = if cfg!(test) { 500 } else { 100_000 };
-/// Each of those tombstones counts with at most this much of its key. With more, a disk of the size
-/// that the manual gives would be too small for a store of long keys.
+/// The space kept for [`DISK_TOMBSTONES_MAX`] tombstones allows for at most this many bytes of key
+/// in each. With more, a disk of the size that the manual gives would be too small for a store of
+/// long keys.
 pub const DISK_TOMBSTONE_KEY_BYTES_MAX: u64 = 64;
 /// A delete must remove this many bytes of keys and values to free more than its WAL write takes.
 pub const DELETE_WORTHWHILE_BYTES: usize = 8 * 1024;
@@ -123,7 +124,8 @@ pub const WAL_CATCH_UP_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Segments below a checkpoint are kept for backups up to this size, or the state's size if that
 /// is larger.
 pub const WAL_BACKUP_BYTES_MIN: u64 = 256 * 1024 * 1024;
-/// The maximum number of those segments. They must not make a checkpoint due by themselves.
+/// The maximum number of segments that are kept below a checkpoint for backups. These segments must
+/// not make a checkpoint due by themselves.
 pub const WAL_BACKUP_SEGMENTS_MAX: usize = WAL_SEGMENTS_DUE / 3;
 /// How long the log is retained for a backup after its last call.
 pub const BACKUP_RETENTION_TIME: Duration = Duration::from_secs(300);
@@ -131,7 +133,8 @@ pub const BACKUP_RETENTION_TIME: Duration = Duration::from_secs(300);
 pub const BACKUP_READERS_MAX: usize = 64;
 /// Bytes of entries between two positions at which a backup can end a log segment.
 pub const BACKUP_POSITION_INTERVAL_BYTES: u64 = 4 * 1024 * 1024;
-/// Positions that a member remembers: those above, and one for each poll of a backup.
+/// The number of log positions that a member remembers for backups: one for each
+/// [`BACKUP_POSITION_INTERVAL_BYTES`] of entries, and one for each poll of a backup.
 pub const BACKUP_POSITIONS_KEPT: usize = 4096;
 /// WAL reads whose entries make one message to a backup.
 pub const BACKUP_READS_PER_STEP: usize = 4;

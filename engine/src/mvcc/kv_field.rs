@@ -17,7 +17,8 @@ const TAG_BYTES: usize = 1;
 /// Space for a tag and a varint of up to ten bytes, rounded up to one 16-byte store.
 const TAGGED_VARINT_BYTES: usize = 16;
 
-/// A `KeyValue` as a field of another message, with a number below 16. Its bytes equal prost's.
+/// Encodes a `KeyValue` as a field of another protobuf message, to the same bytes as prost does.
+/// The field number must be below 16.
 pub struct KvField<'a> {
     key: &'a [u8],
     /// Create revision, mod revision and version.

@@ -21,9 +21,9 @@ use crate::Revision;
 pub struct Tally {
     /// The prefix.
     pub prefix: Bytes,
-    /// Their number.
+    /// The number of live keys below the prefix.
     pub keys: u64,
-    /// The logical size of those keys and of their current values.
+    /// The logical size of the live keys below the prefix and of their current values.
     pub bytes: u64,
     /// The keys that are not counted yet.
     uncounted: Option<KeyRange>,
@@ -118,7 +118,7 @@ impl Mvcc {
         &self.tallies
     }
 
-    /// Keeps the counts of keys and bytes for each of these prefixes from now on. Those of a new
+    /// Keeps the counts of keys and bytes for each of `prefixes` from now on. The counts of a new
     /// prefix are too low until [`Mvcc::count_tallies`] has finished.
     pub fn set_tallies(&mut self, prefixes: impl Iterator<Item = Bytes>) {
         let mut old = std::mem::take(&mut self.tallies);

@@ -44,7 +44,8 @@ pub(crate) enum Standing {
     Member,
     /// Another process has answered at the member's URL, and this one has not since.
     Copy,
-    /// It was a copy, until a peer dialed the member's URL and reached it. It is the member now.
+    /// This process counted as a copy until a peer dialed the member's URL and reached this
+    /// process. It is the member now.
     Adopted,
 }
 

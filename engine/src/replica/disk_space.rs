@@ -147,8 +147,8 @@ impl DiskSpace<'_> {
         let fits = match &next.command {
             _ if is_little && borrowed > 1 => false,
             Command::DeleteRange(_) if is_little => has_capacity(3 * LAST_BYTES),
-            // A lease revocation or a transaction that frees little must wait. A busy cluster makes
-            // so many of them by itself that they would use up the tail reserve.
+            // A lease revocation or a transaction that frees little space must wait. A busy cluster
+            // makes so many of them by itself that they would use up the WAL's tail reserve.
             _ if is_little => false,
             Command::Compact(_) => has_capacity(LAST_BYTES),
             _ => has_capacity(2 * LAST_BYTES),

@@ -196,7 +196,7 @@ struct Forwarded {
 /// The proposals of one group commit.
 pub(super) struct Batch {
     pub(super) proposals: Vec<Proposal>,
-    /// Their encoded commands, in the same order.
+    /// The encoded commands of `proposals`, in the same order.
     pub(super) payloads: Vec<Bytes>,
     /// Whether only the per-turn limits ended the batch, so that another turn can take more.
     pub(super) has_more: bool,
@@ -246,7 +246,7 @@ impl Proposals {
         (self.len().saturating_sub(count), self.bytes().saturating_sub(bytes))
     }
 
-    /// The same for the proposals that followers have forwarded.
+    /// The number and size of the waiting and in-flight proposals that followers have forwarded.
     pub(super) fn of_peers(&self) -> (usize, usize) {
         self.of_peers.get()
     }

@@ -25,9 +25,9 @@ use crate::space::reservation::Reservation;
 
 /// Where a keyspace's files are, and how large its segments get.
 pub struct DisposalConfig {
-    /// Holds the segments.
+    /// The directory of the WAL segments.
     pub wal_directory: PathBuf,
-    /// Holds the checkpoints and the reserve; may equal `wal_directory`.
+    /// The directory of the checkpoints and the disk space reserve; may equal `wal_directory`.
     pub checkpoint_directory: PathBuf,
     /// Whether the two directories compete for the same free space.
     pub shares_file_system: bool,

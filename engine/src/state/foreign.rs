@@ -213,8 +213,9 @@ mod tests {
         builder.finish()
     }
 
-    /// One member converts before etcd's last entries and one after them. Once the hash is seeded,
-    /// their states must be equal. A third has other data, and must get another hash.
+    /// One member is converted from etcd before it applies etcd's last entries, and one after. Once
+    /// the state hash is seeded, their states must be equal. A third member has other data, and
+    /// must get another hash.
     #[test]
     fn members_that_convert_at_different_indexes_agree() {
         let put = Command::Put(PutRequest { key: "k".into(), ..PutRequest::default() });

@@ -112,7 +112,7 @@ impl MemoryLimit {
         MemoryLimit::alarm_bytes(self.limit_bytes())
     }
 
-    /// The same limit for a process with `count` keyspaces.
+    /// Returns this memory limit, set up for a process with `count` keyspaces.
     #[must_use]
     pub fn for_keyspaces(self, count: usize) -> MemoryLimit {
         MemoryLimit { keyspaces_count: count.max(1) as u64, ..self }

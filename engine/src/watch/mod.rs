@@ -163,7 +163,7 @@ pub struct Hub {
     scanned: usize,
     /// The accounted size of all rings.
     rings_bytes: usize,
-    /// Their budget.
+    /// The memory budget for `rings_bytes`, the total size of all groups' rings of recent events.
     rings_bytes_max: usize,
     /// The highest value that `rings_bytes` has had.
     #[cfg(test)]
@@ -436,7 +436,8 @@ impl Hub {
         }
     }
 
-    /// The bytes that each ring may keep in any case: an equal share of the budget, with a cap.
+    /// The bytes of recent events that each group's ring may keep in any case: an equal share of
+    /// `rings_bytes_max`, but at most `WATCH_RING_BYTES_MAX`.
     fn ring_quota(&self) -> usize {
         (self.rings_bytes_max / self.groups.len().max(1)).min(WATCH_RING_BYTES_MAX)
     }

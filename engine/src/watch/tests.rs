@@ -332,7 +332,7 @@ fn cancelling_many_watchers_takes_linear_time() {
     put(&mut mvcc, &["k"], "v");
     hub.publish(&mvcc);
     assert_eq!(hub.dirty_count(), WATCHERS);
-    // Cancel half of them while they are still queued, then pop one and cancel the others.
+    // Cancel half of the watchers while they are still queued, then pop one and cancel the others.
     let (early, late) = keys[..WATCHERS - 1].split_at(WATCHERS / 2);
     for key in early {
         hub.cancel(*key);
@@ -429,7 +429,8 @@ fn a_revision_of_many_events_is_measured_in_steps() {
     assert_eq!(measured.size.events, WATCH_HISTORY_SCAN_MAX);
     assert_eq!(measure(&events, &mvcc, usize::MAX).0.events, names.len());
     assert_eq!(revisions(&mut hub, &mvcc, &queue), [3]);
-    // The same limit applies to a watcher that matches only one of the events, or none.
+    // The limit on events scanned per step also applies to a watcher that matches only one of the
+    // revision's events, or none.
     for (range, wanted) in [(spec("k999", "l"), 1), (spec("j", "k1"), 1), (spec("kz", ""), 0)] {
         let key = hub.create(&queue, 0, range, Some(Revision(2)));
         assert_eq!(queue.next_dirty(), Some(key));

@@ -58,7 +58,7 @@ pub enum FailureKind {
 pub enum Read {
     Passed,
     Failed,
-    /// The member does not serve such a read to this client. A learner serves none at all.
+    /// The member does not serve a linearizable read to this client. A learner serves none at all.
     NotPossible,
 }
 
@@ -66,13 +66,13 @@ pub enum Read {
 /// member has a leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PeerPort {
-    /// It has told the member list.
+    /// The peer URL has answered with this member list.
     Lists(Vec<Member>),
-    /// It accepts connections, but answers nothing.
+    /// The peer URL accepts connections, but answers nothing.
     Mute,
-    /// Nothing listens there.
+    /// Nothing listens at the peer URL.
     Closed,
-    /// It does not accept this client's TLS, or the other way round.
+    /// The peer does not accept this client's TLS, or the other way round.
     Refuses,
     Unknown,
 }
@@ -80,11 +80,12 @@ pub enum PeerPort {
 /// How far an endpoint is trusted with the credentials.
 #[derive(PartialEq)]
 pub enum Trust {
-    /// The flags name it, and it has not answered yet, so the password is untested.
+    /// The flags name the endpoint, and it has not answered yet, so the password is untested.
     Given,
-    /// It has answered as a member before.
+    /// The endpoint has answered as a member before.
     Known,
-    /// It was discovered, and gets no credentials until it has shown one of these member IDs.
+    /// The endpoint was discovered, and gets no credentials until it has shown one of these member
+    /// IDs.
     Stranger(Vec<u64>),
 }
 

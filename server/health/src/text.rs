@@ -9,7 +9,7 @@ use crate::{Member, Verdict, View};
 pub const COLUMNS: usize = 100;
 /// The columns that every table of the members begins with.
 pub const MEMBER_HEADER: [&str; 7] = ["MEMBER", "ID", "ROLE", "STATE", "LAG", "MEMORY", "DB SIZE"];
-/// The first of those columns, which hold no numbers.
+/// The number of leading columns of [`MEMBER_HEADER`] that hold text rather than numbers.
 pub const MEMBER_TEXT_COLUMNS: usize = 4;
 /// Stands for a figure that is not known.
 pub const NONE: &str = "-";
@@ -20,7 +20,7 @@ pub fn verdict(verdict: &Verdict) -> String {
     verdict_within(verdict, COLUMNS)
 }
 
-/// The same, wrapped at another width.
+/// Formats the verdict's summary and each cause with its next step, wrapped at `columns`.
 pub fn verdict_within(verdict: &Verdict, columns: usize) -> String {
     let wrap = |paragraph, first, rest| wrap_within(paragraph, first, rest, columns);
     let mut out = wrap(&verdict.summary, "", "");

@@ -144,8 +144,8 @@ pub fn config_file(environment: &[(String, String)]) -> Result<Option<String>, E
     }
 }
 
-/// The error for a flag that is set under both prefixes. Neither takes precedence, so it is an
-/// error even if the values are equal.
+/// The error for a flag that is set by both an `ETCD_` and a `RINGBOLT_` environment variable.
+/// Neither takes precedence, so it is an error even if the values are equal.
 fn both_prefixes(flag: &str, (key, text): &(String, String), other: &(String, String)) -> EnvError {
     let (text, other_text) = (secret::of_flag(flag, text), secret::of_flag(flag, &other.1));
     EnvError::BothPrefixes(format!(

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// How long the store or the command may take to end when asked. It is then killed.
+/// How long the store or the user's command may take to exit when asked to, before it is killed.
 pub const END_TIME_MAX: Duration = Duration::from_secs(10);
 /// Capacity of the supervisor's queue of signals and reports.
 pub const EVENTS_MAX: usize = 64;

@@ -60,7 +60,7 @@ pub struct PortContexts {
     pub store: Rc<services::Keyspace>,
     /// Serves the calls of client connections that live on other shards.
     pub home: Rc<Home>,
-    /// Serves the plain HTTP requests of those connections.
+    /// Serves the plain HTTP requests of client connections that live on other shards.
     router: Option<Rc<Router>>,
     /// For the client listeners.
     pub client: ListenerContext,

@@ -276,8 +276,8 @@ fn an_original_that_lacks_what_a_refused_run_holds_does_not_vote() {
     site.start([1, 2], &[])[1].assert_keys(&["new", "old"]);
 }
 
-/// All members move, one by one. All URLs are updated first, so a moved member can dial none of
-/// those that have not moved.
+/// All members move to new addresses, one by one. All peer URLs are updated first, so a moved
+/// member cannot dial any member that has not moved yet.
 #[test]
 fn all_members_change_their_addresses() {
     let (site, servers) = Site::with_cluster("addresses");

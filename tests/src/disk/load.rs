@@ -26,7 +26,7 @@ use super::ledger::{Change, Ledger, PREFIX, PREFIX_END, SIMILAR, change_of, valu
 use super::medium::pick;
 use crate::rig::rng::Rng;
 
-/// Writing connections, half of them over TCP.
+/// The number of connections that write. Half of them use TCP.
 const WRITERS: u64 = 4;
 /// Concurrent calls per writer.
 const IN_FLIGHT: usize = 4;

@@ -432,7 +432,8 @@ impl Run {
         Ok(())
     }
 
-    /// Sends the next writes of a shape. Returns whether any of them was acknowledged.
+    /// Sends the next writes of a randomly chosen workload shape. Returns whether any of the writes
+    /// was acknowledged.
     fn write_batch(&mut self, bytes: usize) -> Result<bool, String> {
         let shape = self.rng.index(self.shapes.len());
         let commands = self.shapes[shape].next(&mut self.rng, bytes);
@@ -481,7 +482,8 @@ impl Run {
         let (results, mut failed) = (self.cluster.send(node, commands.clone())?, Vec::new());
         for (command, result) in commands.into_iter().zip(results) {
             match (&command, result) {
-                // These two errors mean that an earlier attempt has taken effect.
+                // `LeaseNotFound` for a revocation and `Compacted` for a compaction mean that an
+                // earlier attempt has taken effect.
                 (_, Ok(_))
                 | (Command::LeaseRevoke(_), Err(Error::Refuse(Reason::LeaseNotFound)))
                 | (Command::Compact(_), Err(Error::Refuse(Reason::Compacted))) => {

@@ -16,7 +16,7 @@ use crate::rig::wire::{Wire, flag, kind};
 const GROWTH_BYTES: u64 = 64 << 20;
 /// Maximum number of watchers requested on one stream.
 const WATCHES: usize = 300_000;
-/// The server must accept at least this many of them.
+/// The server must accept at least this many of the [`WATCHES`] watchers requested on one stream.
 const WATCHES_MIN: usize = 10_000;
 const KEY_BYTES: usize = 1024;
 

@@ -31,7 +31,8 @@ pub const WRITE_SERIES: [(u64, u64); 8] = [
     (MIB, 4),
 ];
 const FILE_BYTES: u64 = 4 * MIB;
-/// A series ends at the first of these three limits.
+/// A series of timed writes ends when it reaches this number of writes, [`SERIES_BYTES_MAX`] or
+/// [`SERIES_TIME_MAX`], whichever comes first.
 const SERIES_WRITES_MAX: u64 = 2000;
 const SERIES_BYTES_MAX: u64 = 32 * MIB;
 const SERIES_TIME_MAX: Duration = Duration::from_secs(1);

@@ -54,7 +54,7 @@ struct Comparison<'a> {
 #[derive(Clone, Copy)]
 enum Contender<'a> {
     Running(&'a Running),
-    /// It is started anew for each run, with its data in this directory.
+    /// A server that is started anew for each run, with its data in this directory.
     Started(Configuration, &'a Path),
 }
 

@@ -27,11 +27,11 @@ pub struct Script<'a> {
 /// A recorded write. It lacks only what the server decides: revisions and the ids of leases.
 #[derive(Default)]
 pub struct Request {
-    /// Those of its transaction, unless it revokes a lease.
+    /// The operations of the write's transaction, unless the write is a lease revocation.
     pub operations: Vec<Operation>,
-    /// The lease that it revokes, or 0.
+    /// The lease that the write revokes, or 0.
     pub revokes: u32,
-    /// The keys that it changes, and whether each exists afterwards. There is at least one.
+    /// The keys that the write changes, and whether each exists afterwards. There is at least one.
     pub changed: Vec<(Place, bool)>,
     /// The changed keys, and all others that it could change if it were sent out of order. None is
     /// there twice.

@@ -18,8 +18,8 @@ use crate::select::{self, Engine};
 
 const BLOCK: usize = DIRECT_ALIGN_BYTES;
 
-/// More reads in one turn than the submission and completion queues hold all complete with the
-/// right data.
+/// One turn issues more reads than the submission and completion queues hold. All of the reads
+/// complete with the right data.
 #[test]
 fn more_reads_at_once_than_a_ring_holds() {
     const BLOCKS: u64 = 16;

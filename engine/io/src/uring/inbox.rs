@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use crate::limits::{READ_BYTES_MAX, RING_BUFFER_BYTES};
 
-/// Chunks of at most `READ_BYTES_MAX`, none of them empty.
+/// A stream's received but unread bytes, in non-empty chunks of at most `READ_BYTES_MAX` bytes.
 #[derive(Default)]
 pub(super) struct Inbox {
     full: VecDeque<Vec<u8>>,

@@ -37,8 +37,8 @@ const TYPES: [(u64, MessageKind); 11] = [
 /// A heartbeat without a sender and a recipient.
 pub(super) const KEEP_ALIVE: &[u8] = b"\x08\x08";
 
-/// Encodes a message; `None` if etcd has no such kind. An append is cut off before its first entry
-/// in Ringbolt's own format (EP1).
+/// Encodes a Raft message for etcd; `None` if etcd has no message of its kind. An append is cut off
+/// before the first entry that is in Ringbolt's own format (EP1).
 pub(crate) fn encode(message: &Message) -> Option<Vec<u8>> {
     let (number, _) = TYPES.iter().find(|(_, kind)| *kind == message.kind)?;
     let mut out = begin(*number, message.from, message.to).number(4, message.term);

@@ -117,8 +117,9 @@ impl Replica {
     /// the checkpoint queue, and whether followers may commit ahead of the leader.
     pub(super) fn update_quorum_room(&self, core: &mut Core) {
         let (ready, own) = (self.ready_voters(core), self.identity.member_id);
-        // Let followers commit early only if all of them can store entries. If one fails, reads
-        // must wait until the other has stored what the leader has announced.
+        // Let followers commit ahead of the leader only if all ready followers can store entries.
+        // If one follower fails, reads must wait until another has stored what the leader has
+        // announced.
         let can_store = ready.iter().all(|it| !it.disk.is_hung && it.disk.room < Room::Short);
         core.node.allow_shortcuts(can_store && !self.is_mixed());
         let followers = ready.iter().filter_map(|voter| {
@@ -152,7 +153,8 @@ impl Replica {
         }
     }
 
-    /// The other voters that are connected and hold all that they have acknowledged.
+    /// The other voters that are connected and still hold all log entries that they have
+    /// acknowledged.
     pub(super) fn ready_voters(&self, core: &Core) -> Vec<Voter> {
         let (network, peers) = (&self.cluster.network, self.cluster.peers.borrow());
         let ready = |id| {

@@ -13,8 +13,8 @@ pub(super) fn paths() -> StorePaths {
     StorePaths { directory: PathBuf::from("/data"), wal: None }
 }
 
-/// The store of `member` after etcd's `log`, whose first entry has index 11. It has applied
-/// `applied` of them. Each entry comes with its term.
+/// The store of `member`, converted from an etcd whose Raft log is `log`. The log starts at index
+/// 11, and each entry comes with its term. The first `applied` entries have been applied.
 pub(super) fn converted(
     members: &Members,
     member: u64,

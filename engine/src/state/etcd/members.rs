@@ -12,14 +12,15 @@ use crate::types::MemberId;
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
     None,
-    /// It is a membership change. `None` if it is invalid: etcd logs those too, and skips them.
+    /// The entry is a membership change. `None` if the change is invalid: etcd's Raft log holds
+    /// invalid changes too, and etcd skips them.
     Change(Option<MemberChange>),
     Attributes {
         member: MemberId,
         name: String,
         client_urls: Vec<String>,
     },
-    /// It writes a key through the v2 API.
+    /// The entry writes a key through the v2 API.
     V2Write,
 }
 

@@ -310,7 +310,8 @@ fn an_entry_that_looks_like_a_batch_is_data() {
     assert_eq!(open(&mut rig).expect("sound").entries.len(), 2);
 }
 
-/// These tests never vote, so the identity cannot be derived from the vote.
+/// Returns a fixed identity for a WAL repair. These tests never cast a Raft vote, so the identity
+/// cannot be derived from the WAL's last vote.
 fn fixed_identity(_voted_for: u64) -> Identity {
     IDENTITY
 }

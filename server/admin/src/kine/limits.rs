@@ -9,19 +9,20 @@ pub const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// How long an import watches for writes if the database has other sessions. An idle apiserver
 /// writes its lease every 10 s.
 pub const QUIET_TIME: Duration = Duration::from_secs(12);
-/// The interval between two looks at the table during [`QUIET_TIME`].
+/// The interval at which an import polls kine's table for writes during [`QUIET_TIME`].
 pub const QUIET_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval at which the progress display moves during a step that has no count.
 pub const SPINNER_INTERVAL: Duration = Duration::from_millis(200);
-/// The rows of one `INSERT` in MySQL, which allows 65535 parameters.
+/// The maximum number of rows in one `INSERT` in MySQL, which allows 65535 parameters.
 pub const INSERT_ROWS_MAX: usize = 500;
-/// The bytes of one `INSERT` with several rows. MySQL's default packet limit is 4 MiB or more.
+/// The maximum size of one `INSERT` with several rows. MySQL's default packet limit is 4 MiB or
+/// more.
 pub const INSERT_BYTES_MAX: usize = 1024 * 1024;
 /// The length of kine's `name` column in MySQL.
 pub const MYSQL_NAME_BYTES_MAX: usize = 630;
-/// The size of a `MEDIUMBLOB`.
+/// The maximum size of a value in MySQL, which is the capacity of a `MEDIUMBLOB`.
 pub const MYSQL_VALUE_BYTES_MAX: usize = (1 << 24) - 1;
 /// The largest number in kine's `lease` column, an `INTEGER`: 68 years.
 pub const TTL_S_MAX: i64 = i32::MAX as i64;
-/// The part of a key that a message shows.
+/// A message to the user shows at most this many bytes from the start of a key.
 pub const SHOWN_KEY_BYTES_MAX: usize = 200;

@@ -50,9 +50,10 @@ struct Search<'a> {
 enum Presence {
     Unchecked,
     Present,
-    /// It has this key in the source.
+    /// The owner does not exist after the revert, but the revert's source has it under this key.
     Missing(Bytes),
-    /// It is not in the source either, where this would be its key. Another store may hold it.
+    /// The owner exists neither after the revert nor in the revert's source, where this would be
+    /// its key. Another store may hold the owner.
     NotFound(Bytes),
 }
 

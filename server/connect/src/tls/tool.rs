@@ -17,9 +17,9 @@ use crate::url::Url;
 pub enum ServerCheck {
     /// Only that the server holds its key.
     Nothing,
-    /// Its chain, as with PostgreSQL's `sslmode=verify-ca`.
+    /// The certificate chain but not the host name, as with PostgreSQL's `sslmode=verify-ca`.
     Chain,
-    /// Its chain and the host name.
+    /// The certificate chain and the host name.
     ChainAndName,
 }
 

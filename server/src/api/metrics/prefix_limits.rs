@@ -3,24 +3,24 @@
 use super::text::{Exposition, Kind, float};
 use crate::config::prefix_limit::RESOURCES;
 
-/// Reads the limits of a keyspace during a scrape.
+/// Reads the state of each `--limit` of a keyspace during a metrics scrape.
 pub type LimitsSource = Box<dyn Fn() -> Vec<LimitUse>>;
 
-/// The state of one limit.
+/// The maxima and the current usage of one `--limit` on a key prefix.
 pub struct LimitUse {
-    /// Its prefix.
+    /// The key prefix that the limit applies to.
     pub prefix: String,
     /// The configured maximum for each of [`RESOURCES`], if it has one.
     pub maxima: [Option<u64>; RESOURCES.len()],
-    /// The live keys below the prefix.
+    /// The number of live keys below the prefix.
     pub keys: u64,
-    /// Their size, with their values.
+    /// The size of the live keys below the prefix, with their values.
     pub bytes: u64,
     /// The size of the prefix's history.
     pub history_bytes: u64,
-    /// The writes that it has admitted.
+    /// The number of writes that the limit has admitted.
     pub writes: u64,
-    /// The writes that it has refused, by resource.
+    /// The number of writes that the limit has refused, for each of [`RESOURCES`].
     pub refused: [u64; RESOURCES.len()],
 }
 

@@ -127,7 +127,8 @@ mod tests {
         assert_eq!(discover("m", "http://a.test:2380", "x"), Ok(list.to_owned()));
     }
 
-    /// Either service suffices, also if the lookup of the other fails.
+    /// The SRV records of either `_etcd-server` or `_etcd-server-ssl` suffice, even if the lookup
+    /// of the other service fails.
     #[test]
     fn one_service_suffices() {
         let records =

@@ -148,8 +148,8 @@ fn validate(parsed: &Parsed<'_>) -> Result<Request, ParseError> {
     if !target_host.is_empty() {
         target_host.clone_into(&mut request.host);
     }
-    // An HTTP/1.0 proxy does not know transfer codings, so it may disagree about where such a
-    // request ends, and the connection must close. Source: RFC 9112 6.1.
+    // An HTTP/1.0 proxy does not know transfer codings, so it may disagree about where a request
+    // with `Transfer-Encoding` ends, and the connection must close. Source: RFC 9112 6.1.
     let may_stay_open = !is_http10
         || (request.has_token("connection", "keep-alive")
             && request.field("transfer-encoding").is_none());

@@ -68,7 +68,7 @@ pub(super) struct Stream {
     pub scheduled: bool,
     /// The producer waits for the queue to drain.
     pub wants_capacity: bool,
-    /// Its closing is reported in `Http2::closings`.
+    /// Whether the stream is added to `Http2::closings` when it closes.
     pub is_reported: bool,
 }
 

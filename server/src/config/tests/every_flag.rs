@@ -125,7 +125,7 @@ fn is_idle_when_plain(flag: &Flag) -> bool {
 fn each_flag_is_honoured_or_warns_once() {
     let mut base = line(PLAIN);
     base.insert("advertise-client-urls", "http://a:1".to_owned());
-    // Each of these needs a second flag, and is part of `COMPLETE`.
+    // Each of these flags needs a second flag, so it is skipped here. `COMPLETE` includes them.
     let pairs = ["discovery-endpoints", "discovery-token", "enable-log-rotation"];
     for flag in flags().filter(|flag| !WITHOUT_VALUES.contains(&flag.name)) {
         let is_risky = ["fsync", "unsafe-no-fsync"].contains(&flag.name);

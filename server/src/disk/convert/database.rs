@@ -54,7 +54,7 @@ pub fn load(
 ) -> Result<Loaded, String> {
     let at = |problem: String| format!("{}: {problem}", path.display());
     let file = EtcdFile::open(path).map_err(|error| io_error_text(path, &error))?;
-    // Either read also fills the page cache for the import.
+    // Both branches read the whole file, which also fills the page cache for the import.
     let lack = if file.has_digest() {
         file.verify_digest(&mut |_| ()).map_err(at)?;
         "it is a snapshot without a WAL, so the writes after it was saved are not served"

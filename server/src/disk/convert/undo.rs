@@ -52,9 +52,9 @@ pub enum Outcome {
     Discarded,
     /// The store had no new write.
     Verified {
-        /// Its revision.
+        /// The store's revision.
         revision: Revision,
-        /// The hash of its state, if the cluster has other members.
+        /// The hash of the store's state, if the cluster has other members.
         state_hash: Option<String>,
     },
 }

@@ -45,8 +45,9 @@ impl AddressCheck {
 }
 
 impl DnsCheck {
-    /// Accepts the peer if one of its names resolves to its address, or if the address resolves to
-    /// one of its names. Only the latter can match a wildcard. Blocks, so not for a shard.
+    /// Accepts the peer if a DNS name in its certificate resolves to its IP address, or if the
+    /// address resolves to one of those names. Only the reverse lookup can match a wildcard. The
+    /// lookups block, so this must not run on a shard's thread.
     ///
     /// # Errors
     /// The cause and the next step.

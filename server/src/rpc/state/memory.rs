@@ -47,8 +47,8 @@ pub(crate) fn record_overload(client: &ClientInfo, method: Option<&Method>, stat
 /// Whether a call of `method` must be rejected because the watchers are at their limit.
 /// `held_bytes` is what its client holds.
 pub(crate) fn rejects_watch(share: &BudgetShare, method: &Method, held_bytes: usize) -> bool {
-    // Under high pressure, even fairly small clients get no new stream. A stream takes memory too,
-    // so a few dozen of them could use up what shedding leaves free.
+    // Under high memory pressure, even clients that hold fairly little memory get no new watch
+    // stream. A stream takes memory too, so a few dozen could use up what shedding leaves free.
     let is_crowding =
         || held_bytes > SMALL_HOLDER_EXHAUSTED_BYTES && share.pressure() >= Pressure::Shed;
     method.name == Name::Watch && (!share.admits_watcher(held_bytes) || is_crowding())

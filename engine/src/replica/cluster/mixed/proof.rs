@@ -244,9 +244,10 @@ impl Prover<'_> {
         Some(opinions)
     }
 
-    /// Called after the follower `etcd` has computed a costly hash that was equal. Checks the etcd
-    /// leader cheaply, with a hash that both have kept from a compaction. The follower's stands in
-    /// for this member's, which has kept none from before its start.
+    /// Called after the follower `etcd` has computed a costly KV hash that matched this member's.
+    /// Checks the etcd leader cheaply, with a hash that the leader and that follower have both kept
+    /// from a compaction. The follower's hash stands in for this member's, because this member has
+    /// kept no hash from before its start.
     async fn follow_up(&self, etcd: &Peer, spared: &[Peer]) {
         if let Some(leader) = spared.iter().find(|peer| peer.has_deputy)
             && let Some(hash) = self.comparer.earlier_kept(etcd).await

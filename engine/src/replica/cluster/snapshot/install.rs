@@ -98,7 +98,7 @@ impl Replica {
             proposals,
             cluster,
             io,
-            // The rest of this turn reads these anew from the state and from Raft.
+            // The rest of this turn refreshes these fields from the state and from Raft.
             core: _,
             view: _,
             reads: _,
@@ -106,7 +106,7 @@ impl Replica {
             lessor: _,
             // `offer_snapshot` tells the checkpointer when the record is durable.
             checkpointer: _,
-            // These stay valid, because the new state continues the history of the old one.
+            // These fields stay valid, because the snapshot continues the history of the old state.
             compactor: _,
             rebaser: _,
             patcher: _,
@@ -115,7 +115,7 @@ impl Replica {
             space_alarm: _,
             // A tick clears this once the alarm's proposal has failed.
             is_alarm_pending: _,
-            // These belong to the process, and do not depend on the state.
+            // These fields belong to the process, and do not depend on the replicated state.
             config: _,
             identity: _,
             lifecycle: _,

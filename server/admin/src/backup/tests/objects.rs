@@ -95,7 +95,8 @@ fn no_damage_goes_unnoticed() {
     }
 }
 
-/// These objects pass zstd's checksum, so only ours and the checks of the records can refuse them.
+/// The altered backup objects are compressed anew and so pass zstd's checksum. Only the backup's
+/// own SHA-256 and the checks of the records can refuse them.
 #[test]
 fn a_changed_stream_is_refused() {
     let (place, history) = (Place::new("stream"), ClusterLog::usual());

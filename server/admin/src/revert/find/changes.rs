@@ -72,7 +72,8 @@ pub struct Changes<'a> {
     /// The keys of the Lease objects that the apiservers renew. Their renewal times serve as a
     /// clock that dates the revisions.
     pub clock_range: KeyRange,
-    /// Those renewal times, by revision. `None` where a Lease is encrypted or deleted.
+    /// The renewal times of the apiservers' Lease objects, by revision. `None` where a Lease is
+    /// encrypted or deleted.
     clock: BTreeMap<i64, Option<u64>>,
     list: Vec<Change>,
     /// The highest key in the last change, by which `push` recognizes the next key of a range

@@ -25,7 +25,7 @@ pub struct Encoder {
     /// Bytes of the message that are not converted yet, received or not.
     left: usize,
     stack: Vec<Level>,
-    /// The rest of the `bytes` value that is being converted.
+    /// The number of bytes still to convert of the current protobuf `bytes` value.
     value_left: usize,
     has_started: bool,
 }

@@ -194,7 +194,7 @@ fn a_key_that_is_queued_again_loses_its_place() {
     });
 }
 
-/// Neither a compaction nor an exhausted memory budget ends a wait.
+/// Neither a compaction nor an exhausted memory budget ends a client's wait for a lock.
 #[test]
 fn a_wait_survives_compaction_and_overload() {
     run(async |client| {

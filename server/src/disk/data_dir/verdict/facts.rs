@@ -34,21 +34,22 @@ pub struct Facts {
 
 /// What is in a keyspace's directory.
 pub struct DataFacts {
-    /// Its path and its names.
+    /// The path of the keyspace's directory and the file names in it.
     pub listing: Listing,
-    /// Its record of the WAL directory, unless that is missing or damaged.
+    /// The record in the keyspace's directory that names its WAL directory, unless the record is
+    /// missing or damaged.
     pub record: Option<Record>,
-    /// Whether the file of that record exists.
+    /// Whether the file that holds `record` exists.
     pub has_record_file: bool,
     /// The id of the pair that an interrupted first start was creating.
     pub pending_id: Option<u64>,
     /// Whether the operator has created `wal-dir.adopt`.
     pub wants_adoption: bool,
-    /// Whether it is really a WAL directory.
+    /// Whether the keyspace's directory is really a WAL directory.
     pub is_wal_directory: bool,
     /// Whether WAL files are in this directory itself.
     pub has_wal: bool,
-    /// Whether it has a checkpoint.
+    /// Whether the keyspace's directory has a checkpoint.
     pub has_checkpoint: bool,
     /// Whether the keyspace may have other members, which can repair it.
     pub has_peers: bool,
@@ -58,17 +59,18 @@ pub struct DataFacts {
 
 /// What is in a WAL directory.
 pub struct WalFacts {
-    /// Its path and its names.
+    /// The path of the WAL directory and the file names in it.
     pub listing: Listing,
-    /// Its record of the keyspace's directory, unless that is missing or damaged.
+    /// The record in the WAL directory that names the keyspace's directory, unless the record is
+    /// missing or damaged.
     pub record: Option<Record>,
-    /// The directory that this record names.
+    /// The directory that `record` names.
     pub last_user: LastUser,
-    /// Whether it has a segment or a manifest.
+    /// Whether the WAL directory has a segment or a manifest.
     pub has_wal: bool,
-    /// Whether it has a segment of etcd.
+    /// Whether the WAL directory has a segment of etcd.
     pub has_etcd_wal: bool,
-    /// Whether it is really a keyspace's directory.
+    /// Whether the WAL directory is really a keyspace's directory.
     pub is_keyspace: bool,
     /// Whether it exists and has no file, apart from a record that was never finished.
     pub is_blank: bool,
