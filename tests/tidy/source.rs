@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 pub struct Source {
     /// Path from the root of the tree.
     pub path: String,
-    /// Its content.
+    /// The content of the file.
     pub text: String,
 }
 

@@ -21,7 +21,7 @@ pub struct Tally {
     pub failure: Option<&'static str>,
     /// Complete events, each with a higher revision than the one before.
     pub events: u64,
-    /// Those of them that replace a value but lack `prev_kv`.
+    /// The number of counted events that replace a value but lack `prev_kv`.
     pub without_previous: u64,
 }
 

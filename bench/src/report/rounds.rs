@@ -22,7 +22,8 @@ pub const P99_SAMPLES_MIN: u64 = 100;
 
 /// The number of operations that a summary shows.
 const MAIN_OPERATIONS_MAX: usize = 3;
-/// A report of only figures shows all of them by default, if they are no more than this.
+/// A report that has only figures and no operations shows all of its figures by default if there
+/// are at most this many.
 const FIGURES_MAX: usize = 20;
 
 /// The median and the range of some values.

@@ -17,9 +17,9 @@ const SECONDS_MIN: f64 = 0.5;
 const FEW_CORES: f64 = 0.1;
 /// Threads lack CPU only if waiting for a core adds this share to their CPU time.
 const WAITING_SHARE_MIN: f64 = 0.5;
-/// Each wake-up is a short wait for a core too. So while at least this many cores are idle, the
-/// threads' waiting counts only if it also adds up to this many cores, as in a server that is
-/// confined to some of them.
+/// While at least this many cores are idle, threads count as short of CPU only if their waiting for
+/// a core also adds up to this many cores, as in a server that is confined to some cores. The
+/// reason is that every wake-up of a thread is a short wait for a core too.
 const SPARE_CORES: f64 = 0.5;
 /// The host of a virtual machine distorts the results if it adds this share to the CPU time.
 const STOLEN_SHARE_MIN: f64 = 0.1;

@@ -57,9 +57,9 @@ pub enum Loss {
     /// Nothing.
     #[default]
     None,
-    /// The end of its log.
+    /// The end of the member's log.
     Entries,
-    /// Its term and vote too.
+    /// The member's term and vote, in addition to log entries.
     Everything,
 }
 
@@ -68,13 +68,13 @@ pub enum Loss {
 pub struct Report {
     /// Identifies the sender's process: its `Config::seed`.
     pub run: u64,
-    /// Its current term.
+    /// The sender's current term.
     pub term: u64,
-    /// The (term, index) of its last entry, in the order in which Raft compares logs.
+    /// The (term, index) of the sender's last entry, in the order in which Raft compares logs.
     pub log_end: (u64, u64),
-    /// Whether it has lost state and not caught up yet.
+    /// Whether the sender has lost state and not caught up yet.
     pub is_recovering: bool,
-    /// Whether its log ends before the entry that established the current membership.
+    /// Whether the sender's log ends before the entry that established the current membership.
     pub lacks_members: bool,
 }
 

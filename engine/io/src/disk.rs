@@ -50,7 +50,7 @@ impl OpenFlags {
 /// The type of the file system that holds a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FileSystemKind {
-    /// Its name, such as `btrfs`, or `another` for a rare type.
+    /// The name of the file system type, such as `btrfs`, or `another` for a rare type.
     pub name: &'static str,
     /// Whether an overwrite goes to a new place on disk (copy-on-write). If so, every WAL write
     /// also writes metadata, and preallocation does not rule out ENOSPC.

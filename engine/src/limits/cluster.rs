@@ -44,13 +44,15 @@ pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 pub const PEER_REDIAL_MIN: Duration = Duration::from_millis(20);
 /// The longest pause before a peer is dialed again. A peer that starts dials by itself.
 pub const PEER_REDIAL_MAX: Duration = Duration::from_millis(640);
-/// How often the names of a newly linked peer are looked up.
+/// How many times the host names of a newly connected peer are looked up in DNS. The name of a
+/// restarted pod is missing or outdated for a while.
 pub const LINK_LOOKUPS: u32 = 11;
-/// The first pause between two of those lookups. It doubles, so they span more than eight minutes.
+/// The first pause between two DNS lookups of a newly connected peer. It doubles each time, so the
+/// [`LINK_LOOKUPS`] lookups span more than eight minutes.
 pub const LINK_LOOKUP_PAUSE: Duration = Duration::from_millis(500);
 /// A peer's wall clock may differ by this much, as in etcd.
 pub const CLOCK_DRIFT_MAX: Duration = Duration::from_secs(1);
-/// A larger difference must last this long before it is reported.
+/// A peer's clock must differ by more than [`CLOCK_DRIFT_MAX`] for this long before it is reported.
 pub const CLOCK_DRIFT_PATIENCE: Duration = Duration::from_secs(3);
 /// The warning about a peer's clock is repeated in this interval.
 pub const CLOCK_WARNING_INTERVAL: Duration = Duration::from_secs(300);

@@ -89,8 +89,8 @@ pub(crate) type Verdict = Result<(), (Refusal, String)>;
 
 /// An item of the inbox. The items of one connection are in the order in which they happened.
 pub(crate) enum Event {
-    /// There is a new link to the peer, with the id of its process and what it says about its
-    /// history.
+    /// There is a new link to the peer. The fields are the id of the peer's process and what the
+    /// peer claims about its history.
     Connected(u64, Option<Claim>),
     Disconnected(LinkEnd),
     /// The peer process that had the link has ended, or has had no link for an election timeout.

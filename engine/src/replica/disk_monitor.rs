@@ -29,7 +29,8 @@ use crate::limits::{DISK_MEMORY_TIMEOUTS, SPACE_WAIT_MAX};
 use crate::peer::frame::{DiskHealth, Room};
 use crate::wal::Ticket;
 
-/// The last durable append and the applied index. One of them moves while the disk works.
+/// The last durable WAL append and the applied index. As long as the disk works, at least one of
+/// the two advances.
 pub(super) type Progress = (Ticket, u64);
 
 #[derive(Default)]

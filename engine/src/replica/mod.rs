@@ -284,7 +284,7 @@ pub struct Status {
     pub proposals_failed: u64,
     /// WAL appends that are not durable yet.
     pub writes_in_flight: usize,
-    /// When the oldest of them was submitted.
+    /// When the oldest WAL append that is not durable yet was submitted.
     pub oldest_append: Option<MonoTime>,
     /// When the oldest entry that waits to be applied was committed.
     pub oldest_unapplied: Option<MonoTime>,

@@ -42,7 +42,8 @@ impl Replica {
             io.spawn("replica-directory", self.clone().watch_directory()),
         ];
         self.tasks.borrow_mut().extend(tasks);
-        // These tasks belong to the network, so that they also end when the directory is gone.
+        // The tasks below are spawned on the peer network, so that they also end when the network
+        // is closed because the data directory is gone.
         let network = &self.cluster.network;
         network.spawn("replica-leases", self.clone().revoke_expired_leases());
         network.spawn("replica-checkpoints", self.clone().write_checkpoints());

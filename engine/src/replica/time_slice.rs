@@ -38,7 +38,7 @@ impl Fraction {
         Fraction::of_wide(part.into(), whole.into())
     }
 
-    /// The same for times.
+    /// `part` ÷ `whole` for two durations, but at most 1.
     pub(super) fn of_time(part: Duration, whole: Duration) -> Fraction {
         Fraction::of_wide(part.as_nanos(), whole.as_nanos())
     }

@@ -230,8 +230,8 @@ impl MemberFile {
     /// changed.
     pub(super) fn learn(&mut self, members: &Members) -> bool {
         let is_new = !members.is_empty() && members.version >= self.members.version;
-        // Ignore a list from before this member was added. etcd's log has such lists, and their
-        // versions may equal that of the current one.
+        // Ignore a member list from before this member was added. etcd's log has lists that old,
+        // and their version may equal that of the current list.
         let own = self.identity.member_id;
         let is_early = self.mixed.is_on && members.get(own).is_none() && !members.is_removed(own);
         let is_new = is_new && !is_early && *members != self.members;

@@ -215,7 +215,7 @@ pub struct Recovered {
     /// The retained entries, consecutive and without superseded ones. The first is at most one past
     /// the checkpoint, and may be below it if entries were retained for slow followers.
     pub log: LogOutline,
-    /// Those entries with their data, if `WalConfig::loads_entries` is set.
+    /// The entries that `log` outlines, with their data, if `WalConfig::loads_entries` is set.
     pub entries: Vec<Entry>,
     /// The newest checkpoint record.
     pub checkpoint: Option<Checkpoint>,

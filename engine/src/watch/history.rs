@@ -104,7 +104,7 @@ pub(super) fn read(
 pub struct EventsSize {
     /// The number of events.
     pub events: usize,
-    /// Their total size, encoded as `WatchResponse.events` fields.
+    /// The total size of the events, encoded as `WatchResponse.events` fields.
     pub bytes: usize,
 }
 
@@ -163,8 +163,9 @@ impl StreamedEvents {
         Revision(self.revision.0 - 1).max(self.compacted)
     }
 
-    /// Continues the search for the first and last event, which equal watchers share and which
-    /// shortens all other steps. Returns true if more steps are needed.
+    /// Continues the search for the first and last matching event in the revision, so that the
+    /// other steps scan only the changes between them. Watchers with the same key range and filters
+    /// share the search. Returns true if more steps are needed.
     #[must_use]
     pub fn search_step(&self, mvcc: &Mvcc) -> bool {
         let Some(shared) = &self.span else { return false };

@@ -17,7 +17,8 @@ pub type Measure = Box<dyn Fn() -> Memory + Send + Sync>;
 pub struct Memory {
     /// The limit of the control group, or else the machine's RAM.
     pub limit_bytes: u64,
-    /// There is no control group, so other programs need some of the limit.
+    /// Whether `limit_bytes` is the machine's RAM, which other programs need too, rather than the
+    /// limit of a control group.
     pub is_shared: bool,
     /// What the stores leave of the limit.
     pub free_bytes: u64,

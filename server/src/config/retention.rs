@@ -19,7 +19,7 @@ pub struct AutoCompaction {
 /// The history to keep. An amount of 0 or less disables automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// That of this period.
+    /// The revisions written within this much time before now.
     Time(GoDuration),
     /// This many revisions.
     Revisions(i64),

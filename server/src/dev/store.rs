@@ -39,7 +39,8 @@ pub fn spawn(options: &Options) -> io::Result<(Child, UnixStream)> {
     store.args(options.port.map(|port| format!("--port={port}")));
     // Beside a command, the store is quiet unless something is wrong.
     store.args((!options.command.is_empty()).then_some("--log-level=warn")).args(&options.flags);
-    // These are meant for the systemd unit in which the supervisor may run.
+    // The store must not inherit systemd's variables, which are meant for the unit in which the
+    // supervisor may run.
     store.env_remove("NOTIFY_SOCKET").env_remove("LISTEN_FDS");
     Ok((store.stdin(OwnedFd::from(theirs)).spawn()?, ours))
 }

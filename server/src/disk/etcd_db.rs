@@ -18,7 +18,8 @@ use ringbolt_io::{error_text, process};
 
 use crate::limits::{ETCD_FILE_MEMORY_CHECK_BYTES, ETCD_FILE_READ_BYTES};
 
-/// A database is a whole number of these, so the file's size shows whether a digest follows.
+/// The size of an etcd database is a multiple of this, so a file's size shows whether a SHA-256
+/// digest follows the database.
 const SECTOR_BYTES: u64 = 512;
 const DIGEST_BYTES: u64 = SHA256_OUTPUT_LEN as u64;
 

@@ -11,12 +11,13 @@ use ringbolt_io::time::WallTime;
 
 use crate::config::notice::Level;
 
-/// Equal lines per second that are written before sampling starts.
+/// The number of log lines with the same level and message that are written per second before
+/// sampling starts.
 const FIRST: u32 = 100;
-/// After that, one line in this many is written.
+/// Once a log line has repeated [`FIRST`] times in a second, one repeat in this many is written.
 const ONE_IN: u32 = 100;
 
-/// Counts equal lines within the current period.
+/// Counts the log lines with the same level and message within the current period.
 #[derive(Debug, Default)]
 pub struct Sampler {
     period: u64,

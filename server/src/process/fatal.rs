@@ -14,7 +14,8 @@ use ringbolt_io::error_text;
 
 use crate::config::notice::Fields;
 
-/// The part of a start that refuses. `docs/reference/refusals.md` shows these comments.
+/// The step of startup in which the server refuses to start. `docs/reference/refusals.md` shows the
+/// comments of the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Checking the settings, or finding the initial members of a new cluster.

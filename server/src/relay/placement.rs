@@ -85,7 +85,8 @@ pub struct Placement {
     pub home: Rc<Home>,
     /// Which connections stay on the home shard.
     pub rule: HomeRule,
-    /// The other shards. If empty, all connections stay on the home shard.
+    /// The shards other than the keyspace's home shard. If empty, all connections stay on the home
+    /// shard.
     pub remote_shards: Vec<RemoteShard>,
     /// The index in `remote_shards` that wins a tie. One past the end is the home shard.
     pub next: Cell<usize>,
@@ -94,9 +95,9 @@ pub struct Placement {
 /// The home shard's handles to another shard.
 #[derive(Clone)]
 pub struct RemoteShard {
-    /// The mailbox that transfers connections to that shard.
+    /// The mailbox that transfers connections to the remote shard.
     pub handoffs: mailbox::Sender<Handoff>,
-    /// The channel on which the calls of those connections arrive.
+    /// The channel on which the home shard receives the calls of the remote shard's connections.
     pub channel: Rc<Channel>,
 }
 

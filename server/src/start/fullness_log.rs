@@ -15,9 +15,9 @@ use crate::log;
 /// What the log has said about one resource.
 #[derive(Default)]
 struct Warnings {
-    /// How many of `FULLNESS_WARNING_RATIOS` it has reported.
+    /// How many of `FULLNESS_WARNING_RATIOS` the log has reported as reached.
     count: usize,
-    /// When the first of them was last reached.
+    /// When the resource's fullness was last at or above the first of `FULLNESS_WARNING_RATIOS`.
     last_high: MonoTime,
 }
 

@@ -43,9 +43,10 @@ pub(super) const UNTIL_HEALED: Duration = Duration::from_secs(3600);
 /// The size of the values that are put to fill a disk, and the time within which it must be full.
 const FILL_VALUE_BYTES: usize = 40_000;
 const FILL_TIME_MAX: Duration = Duration::from_secs(60);
-/// The size of those values if another member has a slow disk. A simulated WAL takes four
-/// full-sized values per flush, which is five a second at worst, while the probes send twelve. The
-/// measured delay would then only be that of the growing queue.
+/// Replaces [`FILL_VALUE_BYTES`] if one member's disk is being filled while another member has a
+/// slow disk. A simulated WAL takes four full-sized values per flush, which is five a second at
+/// worst, while the probes send twelve. With full-sized values, the measured delay would only be
+/// that of the growing queue.
 const SLOW_FILL_VALUE_BYTES: usize = FILL_VALUE_BYTES / 5;
 /// The size of a large entry, and the bandwidth of its links: 5 to 10 Mbit/s.
 const LARGE_VALUE_BYTES: usize = 1_400_000;

@@ -165,9 +165,9 @@ fn silent_listers(server: &Server) -> Result<String, String> {
     Ok(format!("{} lists requested and never read, {pinged} clients pinged", wires.len()))
 }
 
-/// A hundred clients that request the list four times in one transaction, half of them sorted, and
-/// never read. A smaller transaction must still be served meanwhile. Only a transaction whose
-/// result exceeds the whole memory budget is rejected.
+/// A hundred clients each request all keys under `list/` four times in one transaction, half of the
+/// clients with sorting, and never read the response. A smaller transaction must still be served
+/// meanwhile. Only a transaction whose result exceeds the whole memory budget is rejected.
 fn silent_txns(server: &Server) -> Result<String, String> {
     let mut wires = Vec::new();
     for index in 0..100 {

@@ -22,7 +22,7 @@ pub enum Pace {
 const SPARSE_SPANS: u32 = 120;
 
 impl Pace {
-    /// Draws either pace from the seed, with equal probability.
+    /// Chooses `Dense` or `Sparse` from the seed, with equal probability.
     #[must_use]
     pub fn draw(seed: u64) -> Pace {
         if Rng::new(seed ^ 0x7061_6365).coin() { Pace::Sparse } else { Pace::Dense }

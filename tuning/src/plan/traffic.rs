@@ -96,7 +96,7 @@ impl Cluster {
         (namespace + self.pods as f64 / FULL_LIST_INTERVAL_S) * self.apiservers as f64
     }
 
-    /// Their periodic reads per second.
+    /// The periodic small reads per second of all apiservers: revision queries and health checks.
     pub fn small_gets_per_s(&self) -> f64 {
         let revisions = WATCHES_PER_APISERVER as f64 / REVISION_INTERVAL_S;
         (revisions + 1.0 / HEALTH_INTERVAL_S) * self.apiservers as f64

@@ -17,13 +17,13 @@ const BUILT_RINGBOLT: &str = "target/server/ringbolt";
 /// One server of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Configuration {
-    /// Its product.
+    /// Whether the server is etcd, kine or Ringbolt.
     pub product: Product,
     /// True for the Ringbolt of `--earlier`.
     pub is_earlier: bool,
-    /// The size of its cluster.
+    /// The size of the server's cluster.
     pub members: Members,
-    /// Its durability.
+    /// The server's durability setting.
     pub fsync: Fsync,
 }
 

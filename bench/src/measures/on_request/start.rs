@@ -149,8 +149,9 @@ impl Contents<'_> {
         })
     }
 
-    /// Updates as Kubernetes does, with a compare, because only such a write is logged as a patch.
-    /// The compactions keep the stored size near that of the current values.
+    /// Updates half of the keys in transactions with a compare, as Kubernetes does, because only
+    /// those writes are logged as patches. The compactions keep the stored size near that of the
+    /// current values.
     fn update_half(&self, server: &Server) -> io::Result<()> {
         let step_keys = self.keys / 2 / UPDATE_STEPS;
         if step_keys == 0 {

@@ -25,7 +25,7 @@ pub struct NewLog {
     pub segment: Vec<u8>,
     /// The name of the `.snap` file, which etcd 3.6 needs in `member/snap`.
     pub snap_name: String,
-    /// Its contents.
+    /// The contents of the `.snap` file.
     pub snap: Vec<u8>,
     /// The hard state in the segment.
     pub hard_state: HardState,

@@ -52,7 +52,8 @@ impl AbbreviatedKeys {
         }
         let mut low = self.abbreviations.partition_point(|&other| other < abbreviation);
         let equal = |other: &u64| *other == abbreviation;
-        // Usually at most one abbreviation is equal, which saves the second binary search.
+        // Usually at most one stored abbreviation equals the key's, which saves the second binary
+        // search.
         let mut high = low
             + match &self.abbreviations[low..] {
                 [one, other, ..] if equal(one) && equal(other) => {

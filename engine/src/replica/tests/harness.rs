@@ -70,8 +70,9 @@ impl Harness {
     }
 }
 
-/// A configuration with small segments, because the simulated disk stores every byte of them. It
-/// shares no values, because the tests fill disks and memory with repeated ones.
+/// A configuration with small WAL segments, because the simulated disk stores every byte of them.
+/// It does not store similar values as patches, because the tests fill disks and memory with
+/// repeated values.
 pub(crate) fn config(mode: Mode) -> ReplicaConfig {
     let mut config = ReplicaConfig::new("one", PathBuf::from("/data"), mode);
     config.shares_values = false;

@@ -46,7 +46,8 @@ pub struct Settings {
 /// Everything besides an entry's bytes that its command depends on.
 pub(crate) struct Context {
     pub(crate) settings: Settings,
-    /// The same on every member, and different for each entry.
+    /// The salt for hashing a password in the entry. It is the same on every member, and different
+    /// for each entry.
     pub(crate) salt: [u8; 16],
     /// Whether the empty password is stored as its hash, as in 3.4, or an empty hash.
     pub(crate) hashes_empty_password: bool,

@@ -35,9 +35,9 @@ pub struct ClusterChoice {
 pub struct Source {
     /// Runs the requests to the store.
     pub runtime: Runtime,
-    /// The location.
+    /// The location of the backups.
     pub archive: Archive,
-    /// Its objects.
+    /// The listing of the backup objects in `archive`.
     pub catalog: Catalog,
 }
 

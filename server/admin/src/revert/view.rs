@@ -48,7 +48,7 @@ impl<'a> View<'a> {
         View { store: Store::Loaded(mvcc), revision: mvcc.revision().0 }
     }
 
-    /// The same store at exactly `revision`.
+    /// Returns a view of this view's store at exactly `revision`.
     pub fn at(self, revision: i64) -> View<'a> {
         match self.store {
             Store::Live(cluster) => View { store: Store::History(cluster), revision },

@@ -38,7 +38,7 @@ pub static SYSTEM_CAS: LazyLock<Arc<Authorities>> = LazyLock::new(|| Arc::new(sy
 pub struct Source {
     /// The flag, without dashes in front, or a variable, in capitals.
     pub flag: &'static str,
-    /// Its value.
+    /// The path of the file, as the flag or variable gives it.
     pub path: PathBuf,
 }
 
@@ -55,7 +55,8 @@ pub struct KeyPair {
 pub struct Authorities {
     /// The certificates, without duplicates.
     pub certificates: Vec<Certificate>,
-    /// Their subjects, by which a client chooses its certificate. Empty means any.
+    /// The subjects of the trusted certificates, by which a client chooses its own certificate. If
+    /// this is empty, the client may choose any.
     pub hints: Vec<DistinguishedName>,
 }
 

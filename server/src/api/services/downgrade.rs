@@ -95,7 +95,7 @@ fn parse_version(text: &str) -> Option<Version> {
 mod tests {
     use super::*;
 
-    /// The same texts are versions as in etcd 3.7.3.
+    /// `parse_version` accepts and rejects the same strings as etcd 3.7.3.
     #[test]
     fn version_formats() {
         for text in ["3.6", "3.6.9", "03.06", "3.6.0-rc1", "3.6.0+x"] {

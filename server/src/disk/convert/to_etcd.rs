@@ -64,19 +64,19 @@ pub enum Outcome {
 
 /// What etcd has got.
 pub struct Returned {
-    /// The revision of its database.
+    /// The revision of etcd's new database.
     pub revision: Revision,
-    /// The `HashKV` at that revision.
+    /// The `HashKV` of etcd's new database at `revision`.
     pub hash: u32,
-    /// Its Raft term.
+    /// The Raft term in etcd's new files.
     pub term: Term,
-    /// The entries of its log that are not known to be committed.
+    /// The number of entries in etcd's new log that are not known to be committed.
     pub pending_count: usize,
     /// The oldest etcd that starts on the files, such as `3.6`.
     pub version: String,
     /// The `--wal-dir` that etcd needs.
     pub wal_dir: Option<PathBuf>,
-    /// The folder with the segments that etcd had in that directory before.
+    /// The folder with the segments that etcd had in `wal_dir` before.
     pub set_aside: Option<PathBuf>,
     /// The folders that have the store now.
     pub store: Vec<PathBuf>,

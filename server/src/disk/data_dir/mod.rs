@@ -101,7 +101,8 @@ const UNSTARTED: &str = "unstarted";
 /// The state of the data directory before startup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DirectoryState {
-    /// There is no store yet. An interrupted first start may have left the marker.
+    /// There is no store yet. An interrupted first start may have left the marker file, which holds
+    /// the layout version.
     Empty,
     /// A Ringbolt store exists.
     Member,

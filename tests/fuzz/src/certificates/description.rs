@@ -14,11 +14,12 @@ use crate::script::Script;
 pub const SENT: u8 = 1;
 /// The certificate is in the CA file.
 pub const TRUSTED: u8 = 2;
-/// Its basicConstraints say CA:TRUE.
+/// The certificate's basicConstraints say CA:TRUE.
 pub const CA: u8 = 4;
-/// Without [`CA`], its basicConstraints say CA:FALSE. With neither, it has none.
+/// Unless [`CA`] is set too, the certificate's basicConstraints say CA:FALSE. With neither flag,
+/// the certificate has no basicConstraints.
 pub const NO_CA: u8 = 8;
-/// It is of version 1, and so has no extensions.
+/// The certificate is of X.509 version 1, and so has no extensions.
 pub const VERSION_1: u8 = 16;
 
 /// The number of different keys, and of different subjects. Few, so that they often coincide.

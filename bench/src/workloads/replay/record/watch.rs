@@ -36,9 +36,10 @@ pub struct Watch {
     duration: Duration,
     opened: Instant,
     start: Instant,
-    /// The revision whose events are arriving, and how many of them are encoded.
+    /// The revision whose events are arriving, and how many of its events are encoded so far.
     partial: (i64, usize),
-    /// How many events of that revision a new watch sends again, so that they must be skipped.
+    /// How many events of the revision in `partial` a new watch sends again, so that they must be
+    /// skipped.
     repeated: usize,
     /// The revision and the time at which the connection was last regained.
     regained: (i64, Duration),

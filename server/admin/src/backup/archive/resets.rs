@@ -30,12 +30,13 @@ pub struct Resets<'a> {
 /// The last state with keys that can be restored from before one reset, or several in a row.
 #[derive(Clone, Debug)]
 pub struct LastState {
-    /// The object that ends in it.
+    /// The backup object that ends in this state.
     pub number: usize,
-    /// The first reset after it.
+    /// The kind of the first reset after this state.
     pub cause: Cause,
-    /// The other objects that a pruning must keep with this state: those that the reset is inferred
-    /// from, and a segment that spans the reset and so may hold later writes from before it.
+    /// The other backup objects that pruning must keep with this state: the objects from which the
+    /// reset is inferred, and a segment that spans the reset and so may hold writes made between
+    /// this state and the reset.
     pub companions: Vec<usize>,
 }
 

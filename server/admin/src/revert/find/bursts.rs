@@ -14,7 +14,7 @@ pub struct Burst {
     pub last: Moment,
     /// In the order of revisions, except that those with [`Role::Primary`] come first.
     pub deletions: Vec<Change>,
-    /// The lowest revision at which all of these keys have the content that was deleted.
+    /// The lowest revision at which every key in `deletions` has the content that was deleted.
     pub written: i64,
 }
 

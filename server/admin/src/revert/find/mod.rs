@@ -52,7 +52,8 @@ pub enum Detail {
     Newest,
     /// Every change, with all its keys.
     Complete,
-    /// Also lease renewals, events and the writes of controllers.
+    /// Like [`Detail::Complete`], but also with lease renewals, Kubernetes events and the writes of
+    /// controllers.
     Routine,
 }
 
@@ -168,7 +169,7 @@ impl<'a> Found<'a> {
         self.bursts.iter().rev().flat_map(|it| &it.deletions)
     }
 
-    /// Those of [`Found::deletions`] that no lease or controller explains.
+    /// The deletions of selected keys that have neither a lease nor a Kubernetes controller.
     pub fn primary_deletions(&self) -> impl Iterator<Item = &Change> {
         self.deletions().filter(|it| it.role == Role::Primary)
     }

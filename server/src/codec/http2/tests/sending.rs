@@ -74,8 +74,8 @@ fn an_unsent_tail_does_not_retain_its_response() {
     assert_eq!(summary(&mut http), ["data 1 1 end"]);
 }
 
-/// The same holds when several streams exhaust the connection window. Until a tail is copied, its
-/// whole buffer counts in `buffered_bytes`.
+/// The unsent tail of a response must not keep the whole buffer alive when several streams exhaust
+/// the connection window. Until a tail is copied, its whole buffer counts in `buffered_bytes`.
 #[test]
 fn unsent_tails_of_several_streams_do_not_retain_their_responses() {
     const SIZE: usize = 8 * FRAME_SENT_BYTES_MAX + 1;
