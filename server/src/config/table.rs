@@ -120,7 +120,7 @@ const ROWS: &[Row] = &[
     ("listen-client-http-urls", Urls, "", "=", Member,
      "URLs to listen on for HTTP only. If set, the client URLs serve only gRPC."),
     ("listen-metrics-urls", Urls, "", "=", Monitoring,
-     "Additional URLs that serve only /metrics and the health endpoints."),
+     "Additional URLs that serve only /metrics, the health endpoints and the status page."),
     ("initial-advertise-peer-urls", Urls, "http://localhost:2380", "=", Clustering,
      "Peer URLs that this member advertises to the cluster."),
     ("advertise-client-urls", Urls, "http://localhost:2379", "=", Clustering,

@@ -81,7 +81,7 @@ pub struct Options {
     /// Print the changes or the plan as JSON, and all text to standard error
     #[arg(long)]
     json: bool,
-    /// Apply a plan in spite of its risks, such as a full quota, a lost volume or a missing owner
+    /// Apply a plan even if it may exceed the quota, delete a volume or write an ownerless object
     #[arg(long)]
     force: bool,
     /// Undo an applied revert. Repeat its command line, and add the value that it has printed

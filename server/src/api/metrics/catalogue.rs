@@ -442,7 +442,8 @@ fn process_figures(out: &mut Exposition, metrics: &Metrics, figures: &ProcessSta
     counter(out, name, "Bytes received by the network namespace.", figures.network_received_bytes);
     let name = "process_network_transmit_bytes_total";
     counter(out, name, "Bytes sent by the network namespace.", figures.network_sent_bytes);
-    gauge(out, "promhttp_metric_handler_requests_in_flight", "Scrapes in progress.", 1.0);
+    let name = "promhttp_metric_handler_requests_in_flight";
+    gauge(out, name, "Always 1, for the scrape that reads it.", 1.0);
     for (code, count) in [("200", metrics.scrapes.get()), ("500", 0), ("503", 0)] {
         let name = "promhttp_metric_handler_requests_total";
         out.value(Kind::Counter, name, "Scrapes by status.", &[("code", code)], float(count));

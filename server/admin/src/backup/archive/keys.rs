@@ -25,7 +25,7 @@ pub struct Encryption {
 /// The flag for reading encrypted backups.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Decryption {
-    /// File with the age private key, as age-keygen writes it; may be repeated
+    /// File with the age private key that decrypts the backups; may be repeated
     #[arg(long = "identity", value_name = "FILE")]
     pub identity_files: Vec<PathBuf>,
 }
