@@ -110,7 +110,7 @@ fn try_size(
 
 /// Adds the write rate of the largest trial that passed to `run`, as its main result.
 fn report(mut run: Run, held: &Step, bound: Option<&str>) -> Run {
-    // A server that reaches a larger size also has a larger store, so more MB are not worse.
+    // A server that sustains more simulated nodes also stores more, so more MB are not worse.
     let sizes = run.figures.iter_mut().filter(|figure| figure.unit == "MB");
     sizes.for_each(|figure| figure.better = Better::Neither);
     let rate = Figure::new("sustained load", "writes/s", held.per_second, Better::Higher);

@@ -48,7 +48,8 @@ pub(crate) enum Frame {
         /// The sender's term; `None` while it recovers, and from releases up to 0.3.0.
         term: Option<u64>,
     },
-    /// The lease's seconds for the request with this id; `None` if the recipient should ask again.
+    /// Answers the `LeaseRequest` with this id with the seconds that the lease has left. `None`
+    /// means that the recipient should ask again.
     LeaseResponse(u64, Option<i64>),
     /// Starts a snapshot from the leader of a term.
     SnapshotStart(u64, Header),

@@ -456,9 +456,10 @@ impl Run {
     }
 }
 
-/// Makes one attempt at a membership change. The member list of `default` does not show whether the
-/// other keyspace has made the change too, so a promotion or a removal counts as done only when the
-/// call itself says so. `target` keeps the member's id between attempts.
+/// Makes one attempt at a membership change. Each of the two keyspaces has its own member list, and
+/// that of `default` does not show whether the other has changed too. So a promotion or a removal
+/// counts as done only when the call itself says so. `target` keeps the member's id between
+/// attempts.
 async fn call(
     shared: &Shared,
     replica: &Replica,

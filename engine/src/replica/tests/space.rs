@@ -302,9 +302,10 @@ fn kills_on_a_full_disk_leave_a_wal_that_opens() {
     }
 }
 
-/// While the previous checkpoint waits for a copy in progress, there is no other reserve, and that
-/// file is too small for a state that has grown. Another program fills the disk at that moment. The
-/// member must go on writing checkpoints, also if it is killed before it notices.
+/// The previous checkpoint is kept for a while, in case a program is copying the directory.
+/// Meanwhile it is the only space that is reserved for the next checkpoint, and it is too small for
+/// a state that has grown. Another program fills the disk at that moment. The member must go on
+/// writing checkpoints, also if it is killed before it notices.
 #[test]
 fn a_disk_that_fills_while_the_previous_checkpoint_waits_stops_nothing() {
     let (kill, power_cut) = (Some(CrashKind::Process), Some(CrashKind::Power));

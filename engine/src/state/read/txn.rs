@@ -43,8 +43,8 @@ pub struct TxnCursor<'a> {
     /// The key-values that the current range has returned so far.
     kvs: Vec<KeyValue>,
     responses: Vec<ResponseOp>,
-    /// Whether patched values are left unbuilt in `deferred`. While a range is read, its cursor
-    /// holds `deferred`.
+    /// Whether values that are stored as patches are collected in `deferred`, to be rebuilt later.
+    /// While a range is read, its cursor holds `deferred`.
     defers: bool,
     deferred: Deferred,
 }
