@@ -5,12 +5,12 @@
 //! input: | size of a read (1) | size of a handshake record, or 0 to keep them (1) | records …
 //! ```
 //!
-//! - FN1 The outcome does not depend on how the records are split into reads.
-//! - FN2 If rustls does not refuse the name in the first ClientHello, nothing is masked, and the
+//! - FS1 The outcome does not depend on how the records are split into reads.
+//! - FS2 If rustls does not refuse the name in the first ClientHello, nothing is masked, and the
 //!   outcome is that of rustls alone.
-//! - FN3 If it does, the handshake does not fail for its name, unless the client itself uses the
+//! - FS3 If it does, the handshake does not fail for its name, unless the client itself uses the
 //!   mask as an extension type.
-//! - FN4 The mask replaces at most one extension type, and the transcript hash of the masked
+//! - FS4 The mask replaces at most one extension type, and the transcript hash of the masked
 //!   message is that of the message which the client sent.
 
 use std::sync::{Arc, LazyLock};
@@ -71,15 +71,15 @@ pub fn run(input: &[u8]) {
     let [read_bytes, record_bytes, records @ ..] = input else { return };
     let records = refragment(records, usize::from(*record_bytes));
     let whole = serve([&records[..]]);
-    assert_eq!(serve(records.chunks(1 + usize::from(*read_bytes))), whole, "FN1");
+    assert_eq!(serve(records.chunks(1 + usize::from(*read_bytes))), whole, "FS1");
 
     let has_own_mask = messages(&records).windows(2).any(|it| it == MASKED);
     let mut session = session(Sni::Unchanged);
     let outcome = session.receive(&records);
     if outcome != Err(REFUSED_NAME) || session.has_requested_retry() {
-        assert_eq!(whole, progress(outcome, false, &mut session), "FN2");
+        assert_eq!(whole, progress(outcome, false, &mut session), "FS2");
     } else {
-        assert!(whole.is_masked && (whole.outcome != Err(REFUSED_NAME) || has_own_mask), "FN3");
+        assert!(whole.is_masked && (whole.outcome != Err(REFUSED_NAME) || has_own_mask), "FS3");
     }
     check_mask(&records, has_own_mask);
 }
@@ -120,7 +120,7 @@ fn check_mask(records: &[u8], has_own_mask: bool) {
     let changes = records.iter().zip(&masked).filter(|(before, after)| before != after);
     let changes = Vec::from_iter(changes.map(|(before, after)| (*before, *after)));
     let is_masked = is_complete && changes == MASKED.map(|byte| (0, byte));
-    assert!(changes.is_empty() || is_masked, "FN4: {changes:?}");
+    assert!(changes.is_empty() || is_masked, "FS4: {changes:?}");
     let hash = |sni, records: &[u8]| {
         let config = LISTENER.server_config(Side::Peer, sni).expect("it has a certificate");
         let suite = config.crypto_provider().cipher_suites.iter().find_map(|it| it.tls13());
@@ -129,7 +129,7 @@ fn check_mask(records: &[u8], has_own_mask: bool) {
         context.finish().as_ref().to_vec()
     };
     if is_masked || !has_own_mask {
-        assert_eq!(hash(Sni::Masked, &masked), hash(Sni::Unchanged, records), "FN4");
+        assert_eq!(hash(Sni::Masked, &masked), hash(Sni::Unchanged, records), "FS4");
     }
 }
 
