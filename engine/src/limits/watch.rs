@@ -12,7 +12,8 @@ pub const WATCH_RING_UNREAD_MAX: usize = 128;
 /// Maximum keys and versions of a watched range that are scanned to find its first change, so that
 /// catch-up can skip unrelated history.
 pub const WATCH_RANGE_SCAN_KEYS_MAX: usize = 8000;
-/// Maximum byte quota of a watch group's ring buffer. A single batch may exceed it.
+/// Maximum byte quota of a watch group's ring buffer. A single batch may exceed it, and so may up
+/// to [`WATCH_RING_UNREAD_MAX`] unread batches.
 pub const WATCH_RING_BYTES_MAX: usize = 512 * 1024;
 /// Approximate overhead of a batch in a ring buffer, on top of its events.
 pub const WATCH_BATCH_BYTES: usize = 128;

@@ -137,7 +137,8 @@ impl Survivors {
 }
 
 impl Page {
-    /// Merges the runs that have become short, and combines their digests.
+    /// Merges the runs of records that have become short, and combines the runs' digests into the
+    /// page's digest.
     fn seal(&mut self) {
         self.runs.retain(|run| run.count > 0);
         self.runs.dedup_by(|next, run| run.absorb(next));

@@ -7,8 +7,10 @@
 //! replays the deletes that made room for them.
 //!
 //! Such a member has *outgrown* its memory. It stops accepting entries, and asks for a snapshot
-//! that fits. This module reads the clock, the size of the state and the memory in use, and changes
-//! only its own fields.
+//! that fits. That is not possible during a move from etcd, whose leader sends none on request.
+//!
+//! This module reads the clock, the size of the state and the memory in use, and changes only its
+//! own fields.
 //!
 //! Invariants:
 //! - IN1 Only a member that has a memory limit can outgrow its memory.
