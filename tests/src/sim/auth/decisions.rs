@@ -91,6 +91,7 @@ impl AuthChecker {
             Reason::AuthOldRevision => (Err(reason), Some(Situation::StaleCredentials)),
             // These refusals come before the permission check, so they say nothing about it.
             Reason::NoSpace
+            | Reason::CannotCreateFile
             | Reason::RequestTooLarge
             | Reason::Compacted
             | Reason::UnsafeForEtcd => return Ok(false),

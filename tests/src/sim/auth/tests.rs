@@ -102,6 +102,23 @@ fn a_write_must_be_denied_exactly_if_it_is_forbidden() {
     }
 }
 
+/// The WAL refuses a write before the permissions are checked, so also a forbidden one.
+#[test]
+fn a_forbidden_write_may_be_refused_by_a_failing_disk() {
+    for reason in [Reason::NoSpace, Reason::CannotCreateFile] {
+        for is_failing in [true, false] {
+            let mut script = Script::new();
+            if is_failing {
+                script.oracle.set_disk_faulty();
+                script.oracle.is_disk_failing = true;
+            }
+            let (id, _) = script.send_put("b");
+            let verdict = script.returned(id, &Err(Failure::Refused(reason)));
+            assert_eq!(verdict.is_ok(), is_failing, "{reason:?}: {verdict:?}");
+        }
+    }
+}
+
 /// A write that was allowed when it was sent must still not be applied after its permission is
 /// lost. Only its position in the log counts, even if its client has given up.
 #[test]
