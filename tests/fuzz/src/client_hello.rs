@@ -247,6 +247,17 @@ mod tests {
         }
     }
 
+    /// Masking one of two server names would hide from rustls that the extension is repeated.
+    #[test]
+    fn a_repeated_server_name_is_refused() {
+        let mut second = client_hello("a.test", Offer::Tls13);
+        let signatures = second.windows(4).position(|it| it == [0, 13, 0, 4]).expect("offered");
+        second[signatures + 1] = 0;
+        let progress = serve([&client_hello("etcd.1", Offer::NoKeyShare)[..], &second]);
+        let repeated = rustls::InvalidMessage::DuplicateExtension(0);
+        assert_eq!(progress.outcome, Err(repeated.into()));
+    }
+
     /// A client may send ChangeCipherSpec right after its first ClientHello (RFC 8446 D.4), so the
     /// read that completes the ClientHello can end inside a later record.
     #[test]

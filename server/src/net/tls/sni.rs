@@ -50,34 +50,31 @@ pub fn mask_server_name(records: &mut [u8]) -> Option<usize> {
             offsets.extend(start..end);
         }
     }
-    if let (Some(at), None) = (extension_at(&message, SERVER_NAME), extension_at(&message, MASKED))
+    // A repeated extension stays unmasked, so that rustls refuses it, as Go does.
+    if let ([at], []) = (&offsets_of(&message, SERVER_NAME)[..], &offsets_of(&message, MASKED)[..])
     {
-        [records[offsets[at]], records[offsets[at + 1]]] = MASKED;
+        [records[offsets[*at]], records[offsets[at + 1]]] = MASKED;
     }
     Some(end)
 }
 
 /// Undoes the mask, if `transcript` begins with a masked ClientHello.
 fn restore(transcript: &[u8]) -> Cow<'_, [u8]> {
-    match extension_at(transcript, MASKED) {
-        Some(at) => [&transcript[..at], &SERVER_NAME, &transcript[at + 2..]].concat().into(),
+    match offsets_of(transcript, MASKED).first() {
+        Some(&at) => [&transcript[..at], &SERVER_NAME, &transcript[at + 2..]].concat().into(),
         None => transcript.into(),
     }
 }
 
-/// The offset of the extension `kind`, if `messages` begins with a ClientHello that has it.
-fn extension_at(messages: &[u8], kind: [u8; 2]) -> Option<usize> {
-    let hello = messages.get(..MESSAGE_HEADER_BYTES + number(messages, 1, 3)?)?;
+/// The offsets of the extensions of type `kind`, if `messages` begins with a ClientHello.
+fn offsets_of(messages: &[u8], kind: [u8; 2]) -> Vec<usize> {
+    let hello = number(messages, 1, 3).and_then(|size| messages.get(..MESSAGE_HEADER_BYTES + size));
+    let Some(hello @ [CLIENT_HELLO, ..]) = hello else { return Vec::new() };
     let skip = |at: usize, width: usize| Some(at + width + number(hello, at, width)?);
-    if hello[0] != CLIENT_HELLO {
-        return None;
-    }
     // The session id, the cipher suites, the compression methods, and the size of the extensions.
-    let mut at = [1, 2, 1].into_iter().try_fold(SESSION_ID_AT, skip)? + 2;
-    while hello.get(at..at + 2)? != kind {
-        at = skip(at + 2, 2)?;
-    }
-    Some(at)
+    let first = [1, 2, 1].into_iter().try_fold(SESSION_ID_AT, skip).map(|at| at + 2);
+    let extensions = std::iter::successors(first, |at| skip(at + 2, 2));
+    extensions.filter(|&at| hello.get(at..at + 2) == Some(&kind)).collect()
 }
 
 /// Reads a big-endian number of `width` bytes.
