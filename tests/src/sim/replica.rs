@@ -121,9 +121,10 @@ impl ReplicaStore {
         if principal == Principal::Server {
             let is_physical = matches!(&command, Command::Compact(request) if request.physical);
             let result = self.replica.propose(command).await.map_err(failure);
-            // Defragment after a physical compaction, as an operator does.
+            // Defragment after a physical compaction, as an operator does. A full disk may stop
+            // that (RB3). It counts as a failed request, which is allowed only while a fault lasts.
             if is_physical && result.is_ok() {
-                self.replica.defragment().await.expect("there is no memory limit");
+                self.replica.defragment().await.map_err(|_| Failure::Unknown)?;
             }
             return result;
         }
