@@ -78,7 +78,7 @@ pub(super) async fn decide(
     consult(io, config, network, file).await.map(Some)
 }
 
-/// Asks the peers of the member in `file` whether it may be forced (FN2). A copy asks nobody,
+/// Asks the peers of the member in `file` whether it may be forced (FN2). A copy asks no peer,
 /// because it leaves their cluster alone.
 ///
 /// # Errors

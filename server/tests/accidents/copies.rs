@@ -189,8 +189,8 @@ fn members_link_if_either_can_dial() {
     }
 }
 
-/// A member restarts and serves although nobody reaches its peer URL, not even itself, as behind a
-/// proxy that has died.
+/// A member restarts and serves although no member reaches its peer URL, not even itself, as behind
+/// a proxy that has died.
 #[test]
 fn a_member_restarts_while_the_way_to_it_is_cut() {
     let (site, [a, _b, _c]) = Site::with_cluster("cut");

@@ -175,7 +175,7 @@ fn an_index_is_applied_once() {
 }
 
 /// A follower and a replay of the WAL reach the same state as the proposer, but build no key-values
-/// for a response that nobody reads.
+/// for a response that no client reads.
 #[test]
 fn a_dropped_reply_has_no_key_values() {
     let txn = Command::Txn(script::txn("then put a 2 prev\nthen get k l\nthen del k l prev"));

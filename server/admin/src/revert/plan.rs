@@ -271,7 +271,7 @@ impl Planner<'_> {
     fn undo_action(&mut self, key: &[u8], [source, before, live]: [Version<'_>; 3]) -> Action {
         let (action, policy) = (Policy::ALL.action(before, live), self.options.policy);
         // If the revert has created the namespace, the undo deletes it, and so must delete all
-        // objects in it, whoever wrote them.
+        // objects in it, including those that other clients wrote.
         if !action.is_write() || self.is_in_created_namespace(key) {
             return action;
         }

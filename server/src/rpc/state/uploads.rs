@@ -117,8 +117,8 @@ impl ConnectionState {
             let call = self.call(*id).expect("an upload belongs to an open call");
             let inbox = call.inbox.borrow();
             // An upload that holds the overdraft (the reservation that may exceed the budget) keeps
-            // it while nobody else waits. Without it, a request above the budget would be shed for
-            // a mere pause.
+            // it while no other call waits. Without it, a request above the budget would be shed
+            // for a mere pause.
             let is_spared = is_alone
                 && inbox.reservation.as_ref().is_some_and(Charge::is_overdraft)
                 && !self.context.share.is_starved(now);

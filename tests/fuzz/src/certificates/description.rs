@@ -76,7 +76,7 @@ pub struct Description<'a> {
     pub usages: Option<u8>,
     /// Whether keyUsage has keyCertSign.
     pub may_sign: Option<bool>,
-    /// Whether an extension that nobody knows is critical.
+    /// If set, the certificate has an unknown extension, and this says whether it is critical.
     pub unknown: Option<bool>,
     pub names: Vec<Name<'a>>,
     pub permitted: Vec<Name<'a>>,

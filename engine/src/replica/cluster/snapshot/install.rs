@@ -90,8 +90,8 @@ impl Replica {
     #[cold]
     fn install(&self, core: &mut Core, received: Received) {
         let Received { state: mut new_state, record, installed } = received;
-        // This pattern has no `..`, so that whoever adds a field must decide whether skipped
-        // entries make that field stale.
+        // This pattern has no `..`, so a new field does not compile until its author has decided
+        // whether skipped entries make that field stale.
         let Replica {
             state,
             tokens,
