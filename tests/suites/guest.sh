@@ -9,9 +9,7 @@ source tests/lib/releases.sh
 source tests/guest/driver.sh
 
 ALL_PARTS=(containers service upgrade move)
-# The package of 0.4.0 is named after its commit. The manual finds the new package by the pattern
-# ringbolt_VERSION*.deb, and the tree has the version of its last release.
-declare -A COMMIT_OF=([0.1.0]=0ca2a47 [0.2.0]=5cf7235 [0.3.0]=adc0632 [0016f2f]=0016f2f)
+declare -A COMMIT_OF=([0.1.0]=0ca2a47 [0.2.0]=5cf7235 [0.3.0]=adc0632 [0.4.0]=0016f2f)
 
 run_steps() { # run_steps PART STEP...
     local step
@@ -44,7 +42,8 @@ check_move() {
 check_upgrade() {
     send_to_guest /root "$WORK"/ringbolt_*.deb
     run_steps upgrade upgrade_from_0.1.0 go_back_to_0.1.0 upgrade_from_0.2.0 go_back_to_0.2.0 \
-        upgrade_from_0.3.0 go_back_to_0.3.0 upgrade_from_0.4.0 \
+        upgrade_from_0.3.0 go_back_to_0.3.0 upgrade_from_0.4.0 go_back_to_0.4.0 \
+        upgrade_after_conversion_by_0.4.0 undo_conversion_by_0.4.0 \
         upgrade_without_quorum regain_quorum upgrade_after_old_move adopt_usual_paths
 }
 

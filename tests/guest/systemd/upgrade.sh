@@ -3,6 +3,7 @@
 source tests/guest/systemd/common.sh
 
 NEW=$(dpkg-deb --field target/package/*.deb Version)
+INSTALLED_MANUAL=/usr/share/doc/ringbolt/manual
 
 install_old_release() { # install_old_release VERSION: in place of any other, and without data
     dpkg --purge ringbolt
@@ -62,16 +63,42 @@ go_back_to_0.2.0() {
 
 upgrade_from_0.3.0() { upgrade_with_runner 0.3.0; }
 
-go_back_to_0.3.0() {
-    go_back 0.3.0
+go_back_with_runner() { # go_back_with_runner VERSION
+    go_back "$1"
     await backup_has after-upgrade # the old tool reads what the new runner has shipped
     expect_backup_of after-return
 }
 
-upgrade_from_0.4.0() { # the two packages may have the same version, so compare the programs
-    upgrade_with_runner 0016f2f
-    dpkg-deb --extract target/package/*.deb new-package
-    cmp /usr/bin/ringbolt new-package/usr/bin/ringbolt || fail "the server of 0.4.0 is still installed"
+go_back_to_0.3.0() { go_back_with_runner 0.3.0; }
+
+upgrade_from_0.4.0() { upgrade_with_runner 0.4.0; }
+
+go_back_to_0.4.0() { go_back_with_runner 0.4.0; }
+
+upgrade_after_conversion_by_0.4.0() { # writes nothing, so that the conversion can still be undone
+    local n
+    install_old_release 0.4.0
+    install_etcd
+    for n in 1 2 3; do
+        MANUAL=$INSTALLED_MANUAL run_block moving-from-debian-etcd.md "Moving from Debian's etcd.service" $n
+    done
+    test -d /var/lib/ringbolt/member.etcd
+    run_block upgrade.md Upgrade
+    expect_release "$NEW"
+    expect_usual_paths from etcd
+    test -d /var/lib/ringbolt/member/member.etcd
+}
+
+undo_conversion_by_0.4.0() {
+    run_block upgrade.md 'Going back to 0.4.0'
+    expect_release 0.4.0
+    expect_value from etcd
+    run_block upgrade.md 'Going back to 0.4.0' 2
+    MANUAL=$INSTALLED_MANUAL run_block moving-from-debian-etcd.md "Back to Debian's etcd"
+    systemctl enable --now etcd
+    same "Ringbolt's state" inactive "$(property ActiveState)"
+    expect_value from etcd
+    dpkg --purge etcd-server
 }
 
 upgrade_without_quorum() {
@@ -93,7 +120,7 @@ upgrade_after_old_move() {
     install_old_release 0.2.0
     install_etcd
     for n in 1 2; do
-        MANUAL=/usr/share/doc/ringbolt/manual run_block moving-from-etcd.md "From Debian's etcd.service" $n
+        MANUAL=$INSTALLED_MANUAL run_block moving-from-etcd.md "From Debian's etcd.service" $n
     done
     put after move
     bash -exc "$(manual_block upgrade.md Upgrade | grep -v 'config check')"
