@@ -198,6 +198,14 @@ check_member_down() {
     delete_store
 }
 
+check_way_back() { # --reuse-values passes the defaults of this chart on to the old one
+    save_old_chart $RELEASE_0_4_0 || { not_checked "the way back to the chart of 0.4.0"; return; }
+    install_store
+    CHART=$WORK/old.tgz upgrade_store
+    expect_state existing "with the chart of 0.4.0"
+    delete_store
+}
+
 check_releases() {
     check_manual
     check_rollbacks
@@ -206,5 +214,6 @@ check_releases() {
     check_fixed_members
     check_old_release
     check_member_down
+    check_way_back
     echo "Helm $(helm version --short): no rollback lets members found a cluster, and no upgrade ends the quorum"
 }
