@@ -188,7 +188,8 @@ check_member_down() {
     delete_store
 
     save_old_chart $RELEASE_0_4_0 || { not_checked "the upgrade from the chart of 0.4.0"; return; }
-    CHART=$WORK/old.tgz install_store
+    # With the chart's own tag, the allowed upgrade would replace store-2, and leave no quorum to guard.
+    CHART=$WORK/old.tgz install_store --set image.tag=fixed
     report_pods True False True
     expect_refusal 2 --set image.tag=a
     upgrade_store --set allowQuorumLossInRevision=2
