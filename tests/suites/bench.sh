@@ -320,7 +320,7 @@ check_saved_report() { # the report of a comparison, shown again
     says 'Histogram of the write latency'
     "$BENCH" report "$REPORT" --details >"$WORK/out"
     is_summary
-    says 'written to disk per write'
+    says '^| written to disk per .*B |' # the row's name wraps if the servers have long names
     "$BENCH" report --markdown "$REPORT" >"$WORK/out"
     says '^\*\*Verdict:\*\* '
     "$BENCH" report "$REPORT" --html "$WORK/again.html" >"$WORK/out"
