@@ -153,10 +153,12 @@ follow() { # follow [FLAG...]: reports ended members and new leaders, until all 
         else
             sleep 0.5
         fi
+        # The leader is looked up first, so that a leader's end is reported before its successor.
+        [ -n "$leader" ] && leads "$leader" && found=$leader || found=$(find_leader)
         for number in "${!pids[@]}"; do
             kill -0 "${pids[number]}" || { unset 'pids[number]'; event "m$number has ended$hint"; }
         done
-        [ -n "$leader" ] && leads "$leader" && found=$leader || found=$(find_leader)
+        [[ -z $found || -n ${pids[found]:-} ]] || continue # it has ended since it answered
         if [ -n "$found" ] && [ "$found" != "$leader" ]; then
             event "m$found is the leader (pid ${pids[found]})"
         elif [ -z "$found" ] && [ -n "$leader" ] && [ ${#pids[@]} -gt 0 ]; then
