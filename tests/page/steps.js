@@ -90,7 +90,7 @@ const STEPS = {
 
   async leaderKilled() {
     await tab.says("warning", "Another member is unreachable.");
-    await tab.shows("#advice", /^It still serves clients/);
+    await tab.shows("#advice", /^This member still serves clients/);
     await tab.shows("#members tr:has(.leader) td:first-child", /^(m1 this member|m2)$/);
     await tab.shows(cellsOf(3), /^Follower\|Unreachable\|[\d,]+ entries behind$/);
     await tab.inspect("member-down");

@@ -413,7 +413,7 @@ function showHealth(scrape) {
   ]);
   const isServing = problems[0].severity === "warning";
   const advice = [
-    element("p", "", isServing ? "It still serves clients. " : "", ...withCode(step)),
+    element("p", "", isServing ? "This member still serves clients. " : "", ...withCode(step)),
     ...others.map(([sentence, next]) =>
       element("p", "", element("b", "", sentence), " ", ...withCode(next))),
   ];
