@@ -100,7 +100,7 @@ def failover($title; $fault):
     [$title + ": ms without a write", ({better: "lower", servers: [spread("etcd", "Ringbolt")]} | pair)];
 
 def failovers:
-    failover("leader killed"; "killed"), failover("leader stopped"; "stopped by SIGTERM"), failover("leader frozen"; "frozen");
+    failover("leader killed"; "killed"), failover("leader shut down"; "stopped by SIGTERM"), failover("leader frozen"; "frozen");
 
 def restarts($title; $measure):
     (["after `kill -9`", "after kill -9 of the writer", "read after kill -9 of the writer"],
