@@ -15,9 +15,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use ringbolt_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 
-use super::Outcome;
 use super::script::{Endpoint, until};
 use super::server::Server;
+use super::{Outcome, http};
 
 /// Timeout for streaming calls, which never end by themselves.
 const STREAM_SECONDS: &str = "1";
@@ -32,8 +32,8 @@ const CURL_TIMEOUT: i32 = 28;
 /// response. On a busy machine that can happen several times in a row.
 const RESET_RETRIES: u32 = 20;
 const RESET_PAUSE: Duration = Duration::from_millis(20);
-/// The maximum number of polls until the server is leader and its storage version matches its own
-/// version. etcd sets the storage version a few seconds after startup.
+/// The maximum number of polls until the server has a leader and its storage version matches the
+/// cluster version. etcd sets the storage version a few seconds after startup.
 const STATUS_RETRIES: usize = 600;
 
 /// Encodes the messages of one call, each with its gRPC prefix.
@@ -327,7 +327,7 @@ fn show(method: &str, bytes: Bytes) -> String {
 }
 
 /// The server's cluster and member ids, from `Status`. Waits until there is a leader and, with
-/// `shows_version`, until the storage version matches the server's.
+/// `shows_version`, until the storage version matches the cluster version.
 ///
 /// *Errors*: the server does not respond or does not become ready.
 pub fn ids(server: &Server, shows_version: bool) -> Result<(u64, u64), String> {
@@ -346,22 +346,25 @@ pub fn ids(server: &Server, shows_version: bool) -> Result<(u64, u64), String> {
         // The listener may accept connections before the member is ready.
         if let Some(header) = status.header
             && status.leader != 0
-            && (!shows_version || minor(&status.storage_version) == minor(&status.version))
+            && (!shows_version || has_cluster_version(server, &status.storage_version))
         {
             return Ok((header.cluster_id, header.member_id));
         }
         std::thread::sleep(Duration::from_millis(50));
     }
     Err(format!(
-        "{} is not leader, or has another storage version:\n{}",
+        "{} has no leader, or its storage version is not the cluster version:\n{}",
         server.name,
         server.process.tail()
     ))
 }
 
-/// Major and minor version.
-fn minor(version: &str) -> &str {
-    version.rsplit_once('.').map_or(version, |(minor, _)| minor)
+/// Whether `/version` gives `version` as the cluster version. Beside older members, that is lower
+/// than the server's own.
+fn has_cluster_version(server: &Server, version: &str) -> bool {
+    let request = b"GET /version HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+    let field = format!("\"etcdcluster\":\"{version}\"");
+    http::exchange(server, request).is_ok_and(|response| response.stdout.contains(&field))
 }
 
 #[cfg(test)]
