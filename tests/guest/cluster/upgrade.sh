@@ -30,7 +30,15 @@ move_in() {
     expect_notes moved on-etcd
 }
 
+# The apiserver has one etcd client for each resource, and after an outage each reconnects at its own time.
+serves_every_resource() {
+    local resources
+    resources=$(kubectl api-resources --verbs=list -o name) &&
+        kubectl get "${resources//$'\n'/,}" --all-namespaces -o name
+}
+
 upgrade() { # upgrade IMAGE WAIT: WAIT limits kubeadm's wait for the new pod
+    await serves_every_resource # kubeadm does not repeat its first requests
     configure_image "$1"
     # The check CreateJob needs Kubernetes' own pause image, and this cluster has no CoreDNS.
     cat >upgrade.yaml <<YAML
