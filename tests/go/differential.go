@@ -235,7 +235,7 @@ func (w *requestWorker) step() {
 	kind := w.kindFor(m)
 	user, token := w.caller(kind.sender)
 	request := w.request(kind)
-	for m.server == "etcd" && isHazard(request, user, d.release) {
+	for breaksEtcd(request) || m.server == "etcd" && isHazard(request, user, d.release) {
 		user, token = w.caller(kind.sender)
 		request = w.request(kind)
 	}

@@ -16,6 +16,17 @@ var trustsNested = regexp.MustCompile(`^3\.6\.[0-8]$`)
 // learner. 3.6.14 and Ringbolt do not. The two releases in between are untested.
 var forgetsLearners = regexp.MustCompile(`^3\.6\.([0-9]|1[0-3])$`)
 
+// breaksEtcd tells whether the request may delete a key and put it again in one revision, which
+// only a deletion from a key on can do. If etcd then compacts at that very revision, it drops the
+// new value, and exits at the next read of the key. Ringbolt accepts such a request as etcd does,
+// so it goes through neither.
+func breaksEtcd(request proto.Message) bool {
+	txn, _ := request.(*pb.TxnRequest)
+	var has txnContent
+	has.add(txn)
+	return has.putOfDeleted
+}
+
 // isHazard tells whether the request, once in the log, might stop a member or make the members
 // diverge. etcd logs such requests, so they go only through Ringbolt, which must not.
 func isHazard(request proto.Message, user, release string) bool {
@@ -46,7 +57,7 @@ func isHazardousTxn(txn *pb.TxnRequest, user, release string) bool {
 		return get != nil && (get.Revision != 0 || user != rootName || mayBeUnchecked)
 	}
 	switch {
-	case has.deleteFromKey && has.putOfPrevious:
+	case len(has.deletedFrom) > 0 && has.putOfPrevious:
 		// etcd panics if the put needs a value that the transaction has deleted.
 		return true
 	case has.write && has.emptyRange && user != rootName:
@@ -59,7 +70,11 @@ func isHazardousTxn(txn *pb.TxnRequest, user, release string) bool {
 }
 
 // txnContent tells what a transaction has, in any branch and at any depth.
-type txnContent struct{ write, deleteFromKey, putOfPrevious, emptyRange, nested bool }
+type txnContent struct {
+	write, putOfPrevious, putOfDeleted, emptyRange, nested bool
+	// deletedFrom has the start of each deletion that has no end.
+	deletedFrom []string
+}
 
 func (c *txnContent) add(txn *pb.TxnRequest) {
 	for _, compare := range txn.GetCompare() {
@@ -69,8 +84,14 @@ func (c *txnContent) add(txn *pb.TxnRequest) {
 		get, put := operation.GetRequestRange(), operation.GetRequestPut()
 		deletion := operation.GetRequestDeleteRange()
 		c.write = c.write || put != nil || deletion != nil
-		c.deleteFromKey = c.deleteFromKey || string(deletion.GetRangeEnd()) == "\x00"
-		c.putOfPrevious = c.putOfPrevious || put.GetIgnoreLease() || put.GetIgnoreValue()
+		if string(deletion.GetRangeEnd()) == "\x00" {
+			c.deletedFrom = append(c.deletedFrom, string(deletion.Key))
+		}
+		if put.GetIgnoreLease() || put.GetIgnoreValue() {
+			c.putOfPrevious = true
+		} else if put != nil && len(c.deletedFrom) > 0 {
+			c.putOfDeleted = c.putOfDeleted || string(put.Key) >= slices.Min(c.deletedFrom)
+		}
 		c.addRange(get.GetKey(), get.GetRangeEnd())
 		c.addRange(deletion.GetKey(), deletion.GetRangeEnd())
 		c.nested = c.nested || operation.GetRequestTxn() != nil
