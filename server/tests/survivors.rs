@@ -2,6 +2,7 @@
 //! that a refusal prints, and ends with a member that serves the right data.
 
 use std::fs::{self, File};
+use std::path::Path;
 use std::thread;
 
 use ringbolt_proto::etcdserverpb::{PutRequest, PutResponse, StatusResponse};
@@ -361,24 +362,35 @@ fn await_prepared_segment(harness: &Harness, folder: &str) {
     assert!((0..1200).any(|_| is_prepared()), "no segment is prepared");
 }
 
-/// Writes a key, and waits until the manifest in `folder` says so.
+/// Writes a key, and waits until the manifest in `folder` promises a batch that the copy lacks.
 fn write_and_idle(harness: &Harness, server: &Server, folder: &str) {
-    let watermark = |root: &str| {
-        let bytes =
-            fs::read(harness.path.join(root).join(folder).join("mark")).expect("a manifest");
-        u64::from_le_bytes(bytes[88..96].try_into().expect("8 bytes"))
-    };
-    // Write until the manifest's watermark (the last durable batch) is beyond any batch that the
-    // copy can have. A follower that lags joins several puts in one batch, so they may have to be
-    // repeated.
-    let is_recorded = |poll| {
-        if poll % 100 == 0 {
-            (0..50).for_each(|_| server.put("late", "second value"));
-        }
+    // The copy's own manifest does not tell where the copy ends, because a manifest records the
+    // last durable batch only after the WAL has been idle for a while.
+    let last_copied = last_batch(&harness.path.join("copy").join(folder));
+    server.put("late", "second value");
+    let is_recorded = || {
         thread::sleep(std::time::Duration::from_millis(50));
-        watermark(".") >= watermark("copy") + 50
+        let manifest = fs::read(harness.path.join(folder).join("mark")).expect("a manifest");
+        let watermark = number_at(&manifest, 88);
+        watermark > last_copied
     };
-    assert!((0..1200).any(is_recorded), "the manifest does not record the writes");
+    assert!((0..1200).any(|_| is_recorded()), "the manifest does not record the write");
+}
+
+/// The sequence number of the last batch in the segments in `folder`.
+fn last_batch(folder: &Path) -> u64 {
+    let paths = fs::read_dir(folder).expect("a folder").map(|it| it.expect("an entry").path());
+    let segments = paths.filter(|path| path.extension().is_some_and(|it| it == "wal"));
+    let last_in_segment = |path| {
+        let bytes = fs::read(path).expect("a segment");
+        let headers = bytes.chunks_exact(128).filter(|chunk| chunk.starts_with(b"RBWB"));
+        headers.map(|header| number_at(header, 24)).max()
+    };
+    segments.filter_map(last_in_segment).max().expect("a batch")
+}
+
+fn number_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("8 bytes"))
 }
 
 #[test]
@@ -434,7 +446,8 @@ fn a_cluster_starts_from_copies_of_its_running_members() {
     drop(servers);
     all.iter().for_each(|harness| harness.shell("rm -r data && mv copy/data data"));
     for server in &cluster::start_all(&all) {
-        assert!(server.count(TRIMMED) > 0 && server.holds("late", "second value"));
+        assert_eq!(server.count(TRIMMED), 1);
+        assert!(server.holds("late", "second value"));
         assert_fenced(server);
     }
 }
@@ -459,7 +472,8 @@ fn a_copy_that_began_during_a_checkpoint_starts() {
     harness
         .shell(&format!("set {DEFAULT}/*.checkpoint && truncate -s 4096 $1 && mv $1 $1.partial"));
     let server = harness.start(&[]);
-    assert!(server.count(TRIMMED) == 1 && server.holds("late", "second value"));
+    assert_eq!(server.count(TRIMMED), 1);
+    assert!(server.holds("late", "second value"));
 }
 
 /// A checkpoint is written while the store is being copied, and the copy still has the earlier
