@@ -438,7 +438,9 @@ fn a_copy_of_a_dead_member_with_a_gap_is_refused() {
 #[test]
 fn a_cluster_starts_from_copies_of_its_running_members() {
     let all = cluster::harnesses("copies");
-    let servers = cluster::start_all(&all);
+    // After an election between two copies, the older copies could elect another leader of `events`
+    // in the same term. The newer copy would then rightly be refused as another history.
+    let servers = cluster::start_all_with(&all, &["--election-timeout=5000"]);
     servers[0].put("key", "first value");
     for harness in &all {
         copy(harness, DEFAULT, "mark", || write_and_idle(harness, &servers[0], DEFAULT));
