@@ -12,6 +12,14 @@ use super::server::Server;
 const IDLE_TIMEOUT: Duration = Duration::from_millis(700);
 const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
+/// The response to a GET request for `path`, in the form that `exchange` gives it.
+///
+/// *Errors*: the connection was refused or broke.
+pub fn get(server: &Server, path: &str) -> Result<String, String> {
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    Ok(exchange(server, request.as_bytes())?.stdout)
+}
+
 /// Sends `bytes` and returns the status line, the sorted headers without `Date`, the body, and
 /// whether the server closed the connection.
 ///

@@ -362,9 +362,8 @@ pub fn ids(server: &Server, shows_version: bool) -> Result<(u64, u64), String> {
 /// Whether `/version` gives `version` as the cluster version. Beside older members, that is lower
 /// than the server's own.
 fn has_cluster_version(server: &Server, version: &str) -> bool {
-    let request = b"GET /version HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
     let field = format!("\"etcdcluster\":\"{version}\"");
-    http::exchange(server, request).is_ok_and(|response| response.stdout.contains(&field))
+    http::get(server, "/version").is_ok_and(|response| response.contains(&field))
 }
 
 #[cfg(test)]

@@ -56,8 +56,7 @@ struct Stream {
 
 /// The server's watcher count, from its metrics.
 fn watchers(server: &Server) -> Option<u64> {
-    let request = b"GET /metrics HTTP/1.1\r\nHost: metrics\r\nConnection: close\r\n\r\n";
-    let response = http::exchange(server, request).ok()?.stdout;
+    let response = http::get(server, "/metrics").ok()?;
     let name = "etcd_debugging_mvcc_watcher_total ";
     response.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
 }
