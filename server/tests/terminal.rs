@@ -173,9 +173,11 @@ fn a_repeated_warning_is_left_out() {
     // The limit on repeated warnings applies per period, and the calls may fall into two.
     let count = screen.matches("warning: a request was slow (").count();
     assert!((10..=11).contains(&count) && screen.contains("were left out"), "{screen}");
+    // The event has ended the limit. A call is logged after its response, so wait for the line.
     put();
+    terminal.expect("warning: a request was slow (");
     terminal.press(CTRL_C);
-    assert!(terminal.expect("stopped\n").contains("a request was slow"), "an event ends the limit");
+    terminal.expect("stopped\n");
 }
 
 /// Parallel jobs listen on port 0, and read the ports from the log.
