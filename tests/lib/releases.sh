@@ -39,7 +39,8 @@ build_release() { # build_release COMMIT ADVICE PROGRAM...: the advice avoids th
         skip "this checkout lacks commit $1: git fetch --unshallow, or $2"
     mkdir -p "$RELEASES/$1"
     git archive "$1" | tar -x -C "$RELEASES/$1"
-    env -C "$RELEASES/$1" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false \
+    # Earlier releases make some lints errors, and today's compiler finds more than theirs did.
+    env -C "$RELEASES/$1" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false RUSTFLAGS=--cap-lints=allow \
         cargo build --quiet --locked --workspace --target-dir target "${programs[@]/#/--bin=}"
 }
 

@@ -58,7 +58,7 @@ pub(super) fn verify(input: &Input<'_>) -> Result<Box<Config>, ExitCode> {
     let stdout = report::warnings(&findings.notices);
     match checked {
         Ok(()) => {
-            finish(&Exit { stdout: stdout + "The start line is valid.\n", ..Exit::default() });
+            print(&Exit { stdout: stdout + "The start line is valid.\n", ..Exit::default() });
             Ok(config)
         }
         Err(error) => {
@@ -68,10 +68,14 @@ pub(super) fn verify(input: &Input<'_>) -> Result<Box<Config>, ExitCode> {
 }
 
 fn finish(exit: &Exit) -> ExitCode {
+    print(exit);
+    ExitCode::from(exit.code)
+}
+
+fn print(exit: &Exit) {
     // A closed pipe must not change the exit code.
     let _closed = std::io::stdout().write_all(exit.stdout.as_bytes());
     let _closed = std::io::stderr().write_all(exit.stderr.as_bytes());
-    ExitCode::from(exit.code)
 }
 
 fn usage() -> Exit {
