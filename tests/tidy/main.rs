@@ -1,10 +1,11 @@
 //! Mechanical rules, checked on the source text: dependencies between crates and modules, sizes of
-//! files and functions, doc comments, where unsafe code is allowed, and banned words.
+//! files and functions, doc comments, where unsafe code is allowed, banned words, and links.
 //!
 //! Each rule maps sources to violations, and a test asserts that there are none. The rules
 //! themselves are tested at the end, on small texts that break them.
 
 mod layers;
+mod links;
 mod methods;
 mod rules;
 mod shell;
