@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Lets a test run what the manual prints. MANUAL names the folder of another release's manual.
+# A PAGE is relative to that folder.
 
 manual_block() { # manual_block PAGE HEADING [N [LANGUAGE]]: prints the Nth such block below that heading
     awk -v heading="$2" -v wanted="${3:-1}" -v language="${4:-sh}" '
@@ -12,7 +13,7 @@ manual_block() { # manual_block PAGE HEADING [N [LANGUAGE]]: prints the Nth such
 # It skips the lines that read another release's manual.
 check_manual_references() {
     local references page heading language
-    references=$(git grep -ohP "MANUAL=.*(*SKIP)(*FAIL)|\b(manual|run)_block \K[a-z-]+\.md ('[^']+'|\"[^\"\$]+\"|\w+)( 1 yaml)?" -- tests)
+    references=$(git grep -ohP "MANUAL=.*(*SKIP)(*FAIL)|\b(manual|run)_block \K[a-z./-]+\.md ('[^']+'|\"[^\"\$]+\"|\w+)( 1 yaml)?" -- tests)
     while read -r page heading; do
         language='sh'
         [[ $heading != *' 1 yaml' ]] || language=yaml heading=${heading% 1 yaml}

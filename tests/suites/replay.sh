@@ -113,7 +113,7 @@ check_control_plane() {
     local replayed before
     record_control_plane
     [ "$(must zcat "$FILE" | grep -ci planted)" = 0 ] || fail "a name or a secret is in the file"
-    (cd "$WORK" && bash -eo pipefail) <<<"$(manual_block replay.md 'What the file reveals')" >"$WORK/words"
+    (cd "$WORK" && bash -eo pipefail) <<<"$(manual_block ../tools/replay.md 'What the file reveals')" >"$WORK/words"
     grep -qx pods "$WORK/words" || fail "the pods were not recognized"
     ! grep -vx '[a-z]*\|ringbolt-recording' "$WORK/words" || fail "the file has other text than words"
     start_server replayed
