@@ -1,4 +1,4 @@
-//! Profiles: the settings for one kind of machine or purpose, as TOML. docs/manual/tuning.md
+//! Profiles: the settings for one kind of machine or purpose, as TOML. docs/tools/tuning.md
 //! describes the format.
 
 use std::collections::BTreeSet;
