@@ -20,7 +20,7 @@ jobs:
     # The runner's own user is not root, so set-up could install nothing, and a skip fails the run.
     container:
       # The rust-version of Cargo.toml: lints are errors only with that release.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests use io_uring, ptrace and mount namespaces.
       options: --privileged --init --ulimit memlock=8388608
       # The servers' data goes on a real file system, not on the container's overlay.
@@ -31,6 +31,7 @@ jobs:
           # Some suites build earlier releases from their commits.
           fetch-depth: 0
           persist-credentials: false
+      - uses: ./.github/toolchains
       - run: .ci/run
         env:
           # The checkout belongs to the runner's user, and git would refuse it to root.

@@ -30,15 +30,17 @@ jobs:
       contents: read
     # Debian 12: on a newer system, the programs would need a newer glibc than 2.34.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The training of the profile-guided server needs io_uring, which Docker's defaults forbid.
       options: --security-opt seccomp=unconfined --ulimit memlock=-1
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: actions/setup-go@v6
+        with: {go-version: "1.27", check-latest: true, cache: false}
       # The image and the static server contain this system's glibc, so it gets its security updates.
-      - run: apt-get update && apt-get install -y --no-install-recommends golang-go libc6 libc6-dev
+      - run: apt-get update && apt-get install -y --no-install-recommends libc6 libc6-dev
       # The servers of the training use direct I/O only on the runner's own file system.
       - run: GUIDED=1 TMPDIR=$RUNNER_TEMP ./x package
       - uses: actions/upload-artifact@v4
@@ -54,7 +56,7 @@ jobs:
     timeout-minutes: 15
     permissions:
       contents: read
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v5
         with:

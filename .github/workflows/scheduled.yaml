@@ -34,7 +34,7 @@ jobs:
     timeout-minutes: 360
     # As in ci.yaml. The suites also take etcd 3.4 and the guests' systems from Debian 12.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The suite `memory` creates control groups beside the container's own.
       options: --privileged --init --cgroupns=host --ulimit memlock=8388608 --ulimit nofile=65536
       volumes:
@@ -53,10 +53,11 @@ jobs:
           # Some suites build earlier releases from their commits.
           fetch-depth: 0
           persist-credentials: false
-      # Debian 12 has no micromamba, which fetches cargo-deny, Helm and Kubernetes' released programs.
-      - uses: mamba-org/setup-micromamba@v3
-        with:
-          init-shell: none
+      - uses: ./.github/toolchains
+      - uses: actions/setup-java@v5
+        with: {distribution: temurin, java-version: 25}
+      - uses: stCarolas/setup-maven@v5
+        with: {maven-version: 3.10.3}
       - run: .ci/scheduled "$GROUP_NAME"
         # A step that times out leaves time to upload the logs.
         timeout-minutes: 340

@@ -61,7 +61,7 @@ TEXT
     print_texts
 }
 
-use_go || exit 1
+has_toolchain go || die "$MISSING"
 mkdir -p "$FOLDER"/{bin,doc}
 build
 install -m 0755 "$BUILT"/{etcdctl,etcdutl} "$FOLDER/bin"

@@ -39,7 +39,7 @@ check_runs() { # check_runs LIBRARY_ROOT PROGRAM...: qemu refuses the programs o
 
 check_etcd_tools() {
     local tool
-    use_go || exit 77
+    need go
     check_tool_files "$IMAGE"
     check_tool_licences "$IMAGE"
     for tool in etcdctl etcdutl; do check_tool_version $tool "${QEMU_USER[@]}" "$IMAGE/usr/local/bin/$tool"; done

@@ -4,12 +4,6 @@
 
 CLIENTS=$PEERS_DIR/clients
 
-has_toolchain() { # has_toolchain COMMAND...
-    MISSING=$(packages_of "$@")
-    MISSING=${MISSING:+missing: sudo apt-get install $MISSING}
-    [ -z "$MISSING" ]
-}
-
 # cached NAME INSTALLER FILE...: runs the installer in $CLIENTS/NAME on copies of these files, unless
 # it has done so for the same contents.
 cached() {
@@ -24,15 +18,14 @@ cached() {
     echo "$sums" >"$directory/installed"
 }
 
-# The system's Python comes first, because every user can run it. Patroni needs that.
 install_python() {
-    PATH=/usr/bin:$PATH python3 -m venv venv &&
+    "$PYTHON" -m venv venv &&
         venv/bin/pip install --quiet --disable-pip-version-check --requirement ./*.txt
 }
 
 use_python() { # use_python NAME: sets VENV to an environment with the packages of python/NAME.txt
-    has_toolchain python3-venv || return
-    cached "python-$1" install_python "tests/clients/python/$1.txt"
+    has_needs python3 || return
+    PYTHON=$(python_program) cached "python-$1" install_python "tests/clients/python/$1.txt" .python-version
     # shellcheck disable=SC2034 # for the caller
     VENV=$CLIENTS/python-$1/venv
 }
@@ -40,13 +33,13 @@ use_python() { # use_python NAME: sets VENV to an environment with the packages 
 install_node() { npm ci --ignore-scripts --no-audit --no-fund --loglevel=error; }
 
 use_node() {
-    has_toolchain node npm || return
+    has_needs node || return
     cached node install_node tests/clients/node/package{,-lock}.json
     export NODE_PATH=$CLIENTS/node/node_modules
 }
 
 use_page_tools() { # the status page's browser driver, linter and type checker
-    has_toolchain node npm || return
+    has_needs node || return
     cached page install_node tests/page/package{,-lock}.json
     export NODE_PATH=$CLIENTS/page/node_modules
 }
@@ -59,12 +52,12 @@ maven() { # its output is shown only on failure; --quiet would hide Checkstyle's
 install_java() { maven dependency:copy-dependencies -DoutputDirectory=jars; }
 
 use_java() {
-    has_toolchain javac mvn || return
+    has_needs javac mvn || return
     cached java install_java tests/clients/java/pom.xml
     export CLASSPATH="$CLIENTS/java/jars/*"
 }
 
-use_rust() { has_toolchain cargo cc protoc descriptor.proto; }
+use_rust() { has_needs cargo cc protoc descriptor.proto; }
 
 client_cargo() { # client_cargo COMMAND [ARGUMENT...]: on the crate in rust/
     CARGO_TARGET_DIR=$CLIENTS/rust/target \

@@ -1,6 +1,6 @@
 module ringbolt/tests/envtest
 
-go 1.26.0
+go 1.27.0
 
 require (
 	k8s.io/apimachinery v0.37.0

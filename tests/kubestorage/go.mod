@@ -2,8 +2,6 @@ module ringbolt/tests/kubestorage
 
 go 1.27.0
 
-toolchain go1.27.1
-
 require (
 	go.etcd.io/etcd/api/v3 v3.7.3
 	google.golang.org/grpc v1.85.0

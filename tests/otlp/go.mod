@@ -1,6 +1,6 @@
 module ringbolt/tests/otlp
 
-go 1.26.0
+go 1.27.0
 
 require (
 	go.opentelemetry.io/proto/otlp v1.11.0

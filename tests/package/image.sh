@@ -8,7 +8,7 @@ set -euo pipefail
 source tests/suites/lib.sh
 need curl jq openssl readelf
 peers etcd
-use_go || exit 77
+need go
 source tests/lib/members.sh
 source tests/lib/pki.sh
 source tests/package/etcd-tools.sh

@@ -4,7 +4,7 @@
 set -euo pipefail
 source tests/suites/lib.sh
 need jq
-use_go || exit 77
+need go
 
 ARCH=$(go env GOHOSTARCH)
 GET_TOOLS=(bash server/packaging/etcd-tools.sh "$ARCH" "$WORK/tools")
@@ -24,14 +24,14 @@ path_without_go() { # each folder of PATH that has Go is replaced by links to it
     done | paste -sd :
 }
 
-check_old_go() { # that cannot fetch a newer one
+check_old_go() {
     mkdir "$WORK/old"
     cat >"$WORK/old/go" <<'SCRIPT'
 #!/bin/sh
-[ "$*" = "env GOVERSION" ] && echo go1.19.8
+[ "$*" = version ] && echo go version go1.19.8 linux/amd64
 SCRIPT
     chmod +x "$WORK/old/go"
-    fails_with "Go is older than $GO_LEAST" env PATH="$WORK/old:$NO_GO" "${GET_TOOLS[@]}"
+    fails_with "install Go 1.27 or newer, and put its go first in PATH (found: 1.19.8)" env PATH="$WORK/old:$NO_GO" "${GET_TOOLS[@]}"
 }
 
 check_failed_download() { # programs that were built in another way are no substitute
@@ -60,7 +60,7 @@ check_packages() { # check_packages PACKAGES_WITH_GO
 }
 
 NO_GO=$(path_without_go)
-fails_with 'apt-get install golang-go' env PATH="$NO_GO" "${GET_TOOLS[@]}"
+fails_with 'install Go 1.27 or newer, and put its go first in PATH (found: none)' env PATH="$NO_GO" "${GET_TOOLS[@]}"
 check_old_go
 check_failed_download
 echo "without Go, with an old Go and without a download, packaging says what is missing"

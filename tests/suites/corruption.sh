@@ -9,7 +9,7 @@ source tests/suites/lib.sh
 build_tools harness
 "$TOOLS/harness" corrupt --count "${1:-${CORRUPTIONS:-$(by_tier 1000 20000)}}"
 
-use_go >/dev/null || { not_checked "the release binary: sudo apt-get install golang-go"; exit 0; }
+has_toolchain go || { not_checked "the release binary: $MISSING"; exit 0; }
 build_client
 peers etcd
 at() { "$ETCDCTL" --endpoints="127.0.0.1:$CLIENT_PORT" "$@"; }

@@ -5,7 +5,7 @@ set -euo pipefail
 source tests/suites/lib.sh
 source tests/lib/conda.sh
 peers etcd
-use_go || exit 77
+need go
 
 export TEST_ASSET_KUBE_APISERVER=$PEERS_DIR/bin/kube-apiserver
 if [ ! -x "$TEST_ASSET_KUBE_APISERVER" ]; then

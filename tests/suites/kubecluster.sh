@@ -60,7 +60,7 @@ check_moved() {
 check_parts "$@"
 PATH=$PATH:/usr/sbin
 need cc jq nft readelf
-use_go || exit 77 # for the image's etcdctl
+need go # for the image's etcdctl
 build_node_disk
 [ -n "${PACKAGES:-}" ] || build_packages
 if [ $# = 1 ]; then

@@ -8,10 +8,9 @@ set -euo pipefail
 source tests/suites/lib.sh
 peers etcd
 source tests/lib/members.sh
-use_go || exit 77
+need go
 
-# The library needs a newer Go than the other tests do, which its go.mod names.
-(cd tests/kubestorage && GOTOOLCHAIN=auto go build -o "$WORK/kubestorage" .)
+(cd tests/kubestorage && go build -o "$WORK/kubestorage" .)
 
 run_on() { # run_on NAME PROGRAM
     local BIN=$2 FAILURE_LOG=$WORK/kubestorage.log

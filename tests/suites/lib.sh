@@ -46,14 +46,10 @@ fails_with() { # fails_with TEXT COMMAND...
     grep -qF -- "$1" "$WORK/output" || fail "'$1' is not in: $(cat "$WORK/output")"
 }
 
-need() { # need COMMAND...: or the suite is skipped
-    local missing
-    missing=$(packages_of "$@")
-    [ -z "$missing" ] || skip "missing: sudo apt-get install $missing"
-}
+need() { has_needs "$@" || skip "$MISSING"; } # need COMMAND...: or the suite is skipped
 
 build_client() { # the Go client's checks, in $WORK/client
-    use_go || exit 77
+    need go
     (cd tests/go && go build -o "$WORK/client" .)
 }
 

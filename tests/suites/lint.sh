@@ -56,11 +56,9 @@ if ! is_quick; then
     fi
 fi
 
-use_go || exit 77
+need go
 while IFS= read -r module; do
     if is_quick && [[ $module =~ ^tests/(envtest|kubestorage|otlp)/ ]]; then continue; fi
-    toolchain=local
-    ! grep -q '^toolchain ' "$module" || toolchain=auto
-    (cd "$(dirname "$module")" && GOTOOLCHAIN=$toolchain go vet ./...)
+    go -C "$(dirname "$module")" vet ./...
     echo "go vet: $(dirname "$module")"
 done < <(git ls-files --cached --others --exclude-standard '*go.mod')

@@ -6,7 +6,7 @@ set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24740}
 PATIENCE=${PATIENCE:-180}
 source tests/suites/lib.sh
-need openssl setpriv initdb python3-venv
+need openssl setpriv initdb python3
 peers etcd
 source tests/lib/members.sh
 source tests/lib/pki.sh

@@ -21,7 +21,7 @@ declare -A OLDER_ETCD=([etcd-3.5]=v3.5.37 [etcd-3.6]=v3.6.18)
 source "$(dirname "${BASH_SOURCE[0]}")/needs.sh"
 source "$(dirname "${BASH_SOURCE[0]}")/../lib/conda.sh"
 DIR=$PEERS_DIR
-use_go || exit 77
+has_toolchain go || { echo "skipped: $MISSING"; exit 77; }
 mkdir -p "$DIR/bin"
 export GOGC=400 # the compiler then spends less time collecting garbage
 
@@ -64,7 +64,8 @@ has_etcd() { # has_etcd FOLDER VERSION: its three programs are of that release, 
 }
 
 etcd() {
-    has_etcd "$DIR/bin" $ETCD_VERSION && return
+    # Some of etcd's responses come from Go's library, and change with it.
+    has_etcd "$DIR/bin" $ETCD_VERSION && [[ $("$DIR/bin/etcd" --version) == *"$(go env GOVERSION)"* ]] && return
     local arch
     arch=$(go env GOHOSTARCH)
     etcd_tools "$arch"

@@ -8,7 +8,7 @@ source tests/suites/lib.sh
 PATH=$PATH:/usr/sbin
 need haproxy nginx
 peers etcd
-use_go || exit 77
+need go
 (cd tests/go && go build -o "$WORK/uploads" ./uploads)
 
 CLIENT_PORT=$CLIENT_PORT bash tests/clients/programs/grpc-proxy.sh

@@ -15,7 +15,7 @@ make_tree() {
     mkdir -p "$TREE"/{tests/suites,target/release} "$WORK"/{path,actions}
     cp x Cargo.toml .gitignore "$TREE"
     cp tests/suites/{x,needs,tier,lanes,resume}.sh "$TREE/tests/suites"
-    echo 'is_installed() { true; }; go_serves() { true; }' >>"$TREE/tests/suites/needs.sh"
+    echo 'is_installed() { true; }; has_toolchain() { true; }' >>"$TREE/tests/suites/needs.sh"
     touch "$TREE"/tests/suites/peers.sh "$TREE"/target/release/{ringbolt,ringbolt-admin}
     printf '#!/bin/sh\necho cargo 999.0\n' | install /dev/stdin "$WORK/path/cargo"
     for name in $(./x suites); do

@@ -7,7 +7,7 @@ source tests/suites/kube.sh
 source tests/lib/manual.sh
 need curl jq openssl
 peers etcd
-use_go || exit 77
+need go
 [ -x "$PROGRAMS/kube-apiserver" ] || use_released_kubernetes
 (cd tests/otlp && go build -o "$WORK/otlp" .)
 

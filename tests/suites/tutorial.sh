@@ -29,4 +29,4 @@ printf '#!/bin/sh\n[ "$1" != --version ] || echo cargo 999.0\n' | install /dev/s
 
 env -i -C "$TREE" HOME="$WORK/home" TMPDIR="$WORK/tmp" PATH="$WORK/path:$PATH:/usr/sbin:/sbin" TERM=xterm \
     "${NAMESPACES[@]}" sh -c 'ip link set lo up && "$@"' sh \
-    /usr/bin/python3 "$PWD/tests/tutorial/follow.py" "$PWD/docs/tutorial.md" "${skipped[@]}"
+    "$(python_program)" "$PWD/tests/tutorial/follow.py" "$PWD/docs/tutorial.md" "${skipped[@]}"

@@ -17,7 +17,7 @@ CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badi
     cluster failover tls monitoring page tutorial load bench tuning snapshot convert mixed killed kine archive
     backup revert)
 # What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([integration]="strace ip" [slow]=strace [snapshot]=strace [libraries]="javac mvn protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3 [model]=spin
+declare -A NEEDS_OF=([integration]="strace ip" [slow]=strace [snapshot]=strace [libraries]="protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3 [model]=spin
     [package]=strace [page]=chromium [tutorial]=ip
     [powercut]="fuse-overlayfs mergerfs"
     [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
@@ -44,23 +44,17 @@ setup() { # setup [check]: what a build needs; `check` installs nothing
     not_older "$least" "$version" || die "Rust is $version; $least or newer is needed: rustup update stable"
 }
 
-setup_go() { # what the peers need
-    local missing
-    missing=$(go_serves "$PEERS_DIR/go/bin/go" || packages_of go)
-    # shellcheck disable=SC2086
-    [ -z "$missing" ] || ! can_install || install_packages $missing
-}
+need_go() { has_toolchain go || die "$MISSING"; } # the peers are built with it
 
 setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whose needs are not met says so
     local missing name needs
     missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz \
-        jq python3-venv node npm sqlite3 zstd zip)
+        jq sqlite3 zstd zip)
     for name in "$@"; do
         needs="${NEEDS_OF[$name]:-} $(by_tier '' "${FULL_TIER_NEEDS_OF[$name]:-}")"
         # shellcheck disable=SC2086
         missing="$missing $(packages_of $needs)"
     done
-    go_serves "$PEERS_DIR/go/bin/go" || missing="$missing $(packages_of go)"
     missing=$(echo "$missing" | xargs)
     if [ -n "$missing" ] && can_install; then
         # shellcheck disable=SC2086
@@ -71,7 +65,6 @@ setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whos
     if command -v rustup >/dev/null && ! { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1; then
         rustup component add rustfmt clippy || true
     fi
-    ! command -v go >/dev/null || use_go || true
 }
 
 publish() { # publish PROGRAM FOLDER: makes it available as target/server/PROGRAM
@@ -186,7 +179,7 @@ run_suite() { # run_suite NAME: its output in a file, one line here
 list_unchecked() {
     echo "not checked: etcd and its clients beside Ringbolt, the three tools, the packages, longer simulations,"
     echo "    and the tests of tests/suites/slow-tests.txt"
-    echo "    ./x test ci    runs those ${#CI_SUITES[@]} suites. It needs Go and other packages, which it installs if you are root"
+    echo "    ./x test ci    runs those ${#CI_SUITES[@]} suites. It needs Go, Python and Node.js, and as root it installs the rest"
     echo "    ./x test all   runs all ${#SUITES[@]} at full length, also with Kubernetes and power cuts"
 }
 
@@ -235,7 +228,7 @@ run_tests() { # run_tests [ci | all | SUITE...]
 compare() { # compare [FLAG...] [WORKLOAD...]: the three servers, with ringbolt-bench
     local defaults=() pair
     setup
-    setup_go
+    need_go
     say "building etcd and kine"
     bash tests/suites/peers.sh etcd kine || die "etcd and kine could not be built"
     build release ringbolt ringbolt-bench
@@ -265,6 +258,6 @@ case ${1:-} in
     suites) printf '%s\n' "${SUITES[@]}" ;;
     setup) setup
         if [ "${2:-}" = all ]; then setup_tests "${SUITES[@]}"; else setup_tests "${BASIC_SUITES[@]}"; fi ;;
-    peers) shift; setup; setup_go; bash tests/suites/peers.sh "${@:-all}" ;;
+    peers) shift; setup; need_go; bash tests/suites/peers.sh "${@:-all}" ;;
     *) sed -En '2,$s/^#( |$)//p' x; exit 2 ;;
 esac
