@@ -10,7 +10,7 @@ source tests/lib/members.sh
 source tests/lib/pki.sh
 source tests/lib/s3.sh
 
-FIXTURES=("$PWD"/tests/compat/backup{1,1-0ca2a47,2,3,3-5cf7235,3-mixed,3-adc0632,3-0016f2f})
+FIXTURES=("$PWD"/tests/compat/backup{1,1-0ca2a47,2,3,3-5cf7235,3-mixed,3-adc0632,3-0016f2f,3-bc0564b})
 FIXTURE=${FIXTURES[-1]}
 FENCE=100000000000
 FLAGS=(--bcrypt-cost=4) # each call of etcdctl logs in

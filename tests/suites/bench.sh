@@ -149,7 +149,7 @@ check_replay() { # check_replay PRODUCT: each kind of write comes back as one re
     bench 0 --endpoints "$ENDPOINT" replay "$WORK/cut.rec" --speed 20 --p99 100s
     holds '.requests == 7 and (.runs[0].figures[0] | .value == 20 and .is_lower_bound)'
     says 'the file is cut'
-    for file in tests/compat/recording1-{adc0632,0016f2f}.rec; do
+    for file in tests/compat/recording1-{adc0632,0016f2f,bc0564b}.rec; do
         bench 0 --endpoints "$ENDPOINT" replay "$file" --speed 20
         holds '.requests == 7 and .errors == 0 and (.warnings | all(contains("is cut") | not))'
     done
@@ -331,6 +331,16 @@ check_saved_report() { # the report of a comparison, shown again
     grep -q 'B has no regression' "$WORK/diff.html" || fail "the page of a diff has no verdict"
 }
 
+check_released_report() { # the figures that 0.5.0 printed for it, and a comparison with it
+    local file=tests/compat/report1-bc0564b.json
+    "$BENCH" report "$file" >"$WORK/out"
+    says 'put: p50 *| 2.64 ms |  3.25 ms |'
+    says 'server CPU per put *| 1.08 ms |   494 us | 2.2 times lower'
+    says 'Histogram of the put latency'
+    "$BENCH" diff "$file" "$file" >"$WORK/out"
+    says 'B has no regression'
+}
+
 check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 bytes
     bench 0 compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
         --port $((CLIENT_PORT + 2)) --rounds 1 --tls --etcd-separate-http range a b --total 5
@@ -403,6 +413,7 @@ else
     holds '[.runs[].server] | unique | length >= 7'
 fi
 check_saved_report
+check_released_report
 check_compared_reads
 check_fixed_measures
 check_stalls

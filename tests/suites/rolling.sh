@@ -7,6 +7,7 @@
 #             the members also go back one at a time, on the same directories
 #   adc0632   0.3.0: as 0.2.0
 #   0016f2f   0.4.0: as 0.2.0, and its members refuse an upgraded one that has another fsync mode
+#   bc0564b   0.5.0: as 0.2.0
 # A release is built from the git history, unless OLD_SERVER names the binary of the one RELEASE.
 # shellcheck disable=SC2034 # FLAGS is read by members.sh
 set -euo pipefail
@@ -16,7 +17,7 @@ need curl
 peers etcd
 if [ $# != 1 ]; then
     [ -z "${OLD_SERVER:-}" ] || fail "name the release of OLD_SERVER, as in: bash $0 5cf7235"
-    [ $# != 0 ] || set -- 0ca2a47 5cf7235 adc0632 0016f2f
+    [ $# != 0 ] || set -- 0ca2a47 5cf7235 adc0632 0016f2f bc0564b
     for release in "$@"; do
         echo "== from $release"
         bash "$0" "$release"
@@ -25,8 +26,8 @@ if [ $# != 1 ]; then
 fi
 case $1 in
     0ca2a47) HAS_HISTORY=false ;;
-    5cf7235 | adc0632 | 0016f2f) HAS_HISTORY=true ;;
-    *) fail "no release $1; there are: 0ca2a47 5cf7235 adc0632 0016f2f" ;;
+    5cf7235 | adc0632 | 0016f2f | bc0564b) HAS_HISTORY=true ;;
+    *) fail "no release $1; there are: 0ca2a47 5cf7235 adc0632 0016f2f bc0564b" ;;
 esac
 build_client
 source tests/lib/members.sh

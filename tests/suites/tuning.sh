@@ -80,6 +80,9 @@ part_profiles() {
     expect 1 'add --force' advise --probe="$PROBE" --output="$WORK/m1.yaml"
     expect 0 'Chose the profile' advise --probe="$PROBE"
     expect 0 ',unix:///run/ringbolt/client.sock' advise --probe="$PROBE" --data-dir=/var/lib/ringbolt
+    expect 0 'Chose the profile cloud-volume: the storage is a virtual disk with a p99 of 6.8 ms' \
+        advise --probe=tests/compat/probe1-bc0564b.json
+    expect 0 'The probed machine has the RAM' plan --nodes=100 --pods=1000 --probe=tests/compat/probe1-bc0564b.json
     expect 1 'one of nvme' advise --probe="$PROBE" --profile=nvm
     expect 1 'not a valid probe' advise --probe="$WORK/m1.yaml"
     expect 2 'not in 1..' plan --nodes=0 --pods=0
