@@ -1,6 +1,6 @@
 //! A report as one HTML page, without scripts or external resources.
 
-use maud::{DOCTYPE, Markup, PreEscaped, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::document::Document;
 use super::jobs;
@@ -18,7 +18,7 @@ const NARROW: f64 = 400.0;
 
 /// The plots of one workload.
 struct Plots {
-    main: Markup,
+    main: Html,
     curves: Vec<LineChart>,
     stages: Option<BarChart>,
 }
@@ -34,7 +34,7 @@ pub fn render(page: &Page, document: Option<&Document>) -> String {
                 meta name="viewport" content="width=device-width, initial-scale=1";
                 meta http-equiv="Content-Security-Policy" content=(POLICY);
                 title { (printable(&page.title)) }
-                style { (PreEscaped(include_str!("page.css"))) }
+                style { (Html::from_already_escaped_const(include_str!("page.css"))) }
             }
             body {
                 h1 { (printable(&page.title)) }
@@ -78,7 +78,7 @@ impl Plots {
             let chart = bars.results();
             at_both_widths(|width| chart.draw(width))
         } else if curves.is_empty() {
-            Markup::default()
+            Html::default()
         } else {
             let first = [curves.remove(0)];
             at_both_widths(|width| LineChart::draw(&first, width))
@@ -86,12 +86,12 @@ impl Plots {
         Plots { main, curves, stages: bars.stages() }
     }
 
-    fn further(&self) -> Markup {
+    fn further(&self) -> Html {
         html! {
             @if !self.curves.is_empty() || self.stages.is_some() { h2 { "More plots" } }
             .plots {
                 @for chart in self.curves.chunks(1) {
-                    figure { (PreEscaped(LineChart::draw(chart, NARROW))) }
+                    figure { (Html::from_already_escaped(LineChart::draw(chart, NARROW))) }
                 }
             }
             @if let Some(chart) = &self.stages { (at_both_widths(|width| chart.draw(width))) }
@@ -101,15 +101,15 @@ impl Plots {
 
 /// The style sheet shows the picture that fits the screen. A wide one that is scaled down to a
 /// phone could not be read.
-fn at_both_widths(draw: impl Fn(f64) -> String) -> Markup {
+fn at_both_widths(draw: impl Fn(f64) -> String) -> Html {
     html! {
-        figure.wide { (PreEscaped(draw(WIDTH))) }
-        figure.narrow { (PreEscaped(draw(NARROW))) }
+        figure.wide { (Html::from_already_escaped(draw(WIDTH))) }
+        figure.narrow { (Html::from_already_escaped(draw(NARROW))) }
     }
 }
 
 /// Keeps a browser from breaking a line after the dashes of a flag.
-fn words(text: &str) -> Markup {
+fn words(text: &str) -> Html {
     html! {
         @for word in printable(text).split_inclusive(' ') {
             @if word.starts_with('-') { span.flag { (word.trim_end()) } " " } @else { (word) }
@@ -118,7 +118,7 @@ fn words(text: &str) -> Markup {
 }
 
 /// Returns the tables of each run, folded up.
-fn runs(document: &Document) -> Markup {
+fn runs(document: &Document) -> Html {
     html! {
         h2 { "Each run" }
         @for run in &document.runs {
@@ -133,7 +133,7 @@ fn runs(document: &Document) -> Markup {
     }
 }
 
-fn method(document: &Document) -> Markup {
+fn method(document: &Document) -> Html {
     html! {
         p {
             "Latency is measured by the client and covers successes only; failures are counted by \
@@ -154,7 +154,7 @@ fn method(document: &Document) -> Markup {
     }
 }
 
-fn notice(class: &str, title: &str, lines: &[String]) -> Markup {
+fn notice(class: &str, title: &str, lines: &[String]) -> Html {
     html! {
         @if !lines.is_empty() {
             div class=(class) {
@@ -170,7 +170,7 @@ fn notice(class: &str, title: &str, lines: &[String]) -> Markup {
     }
 }
 
-fn table(table: &Table) -> Markup {
+fn table(table: &Table) -> Html {
     let is_number = |column: usize| table.numeric.contains(&column);
     let is = |outcome, cell| table.outcomes.get(&cell) == Some(&outcome);
     html! {

@@ -23,7 +23,7 @@ const SLACK_DIVISOR: usize = 16;
 pub(super) type StoredPatch = Option<Arc<[u8]>>;
 
 /// Versions whose bases may be tried, as (expected size of the patch, record).
-pub(super) type Candidates = SmallVec<[(usize, RecordId); 32]>;
+pub(super) type Candidates = SmallVec<(usize, RecordId), 32>;
 
 /// The search for the base of one value.
 pub(super) struct Choice<'a> {
@@ -31,7 +31,7 @@ pub(super) struct Choice<'a> {
     value: &'a [u8],
     /// The size of the largest patch that would be an improvement.
     bytes_max: usize,
-    tried: SmallVec<[*const u8; NEIGHBOUR_BASES_TRIED_MAX + 1]>,
+    tried: SmallVec<*const u8, { NEIGHBOUR_BASES_TRIED_MAX + 1 }>,
     /// The record with the best base so far.
     pub(super) best: Option<(RecordId, StoredPatch)>,
     /// Whether the value shares anything with a base; `None` until one is tried.

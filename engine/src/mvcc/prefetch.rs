@@ -25,7 +25,7 @@ use crate::Revision;
 /// Items prefetched per batch: roughly the number of cache misses a core can have in flight.
 pub(super) const PREFETCH_BATCH: usize = 16;
 
-type RecordBatch = SmallVec<[RecordId; PREFETCH_BATCH]>;
+type RecordBatch = SmallVec<RecordId, PREFETCH_BATCH>;
 
 /// A tree walk that prefetches its keys' newest versions. The batch size doubles from 1 up to
 /// [`PREFETCH_BATCH`], so that a short read prefetches little more than it returns.

@@ -20,7 +20,7 @@ enum Part<'a> {
 /// A patch that is being written. Its last step is still open.
 struct Writer {
     patch: Vec<u8>,
-    literal: SmallVec<[u8; LITERAL_BYTES_USUAL]>,
+    literal: SmallVec<u8, LITERAL_BYTES_USUAL>,
     copy: std::ops::Range<usize>,
 }
 
@@ -28,7 +28,7 @@ struct Writer {
 /// `bytes_max`. `second` must be valid for the value that `first` makes.
 pub(crate) fn compose(first: Patch<'_>, second: Patch<'_>, bytes_max: usize) -> Option<Vec<u8>> {
     // The parts of the value of `first`, each with the offset of its end.
-    let (mut middle, mut end) = (SmallVec::<[(Part<'_>, usize); PARTS_USUAL]>::new(), 0);
+    let (mut middle, mut end) = (SmallVec::<(Part<'_>, usize), PARTS_USUAL>::new(), 0);
     for part in first.steps().flat_map(parts).filter(|part| part.len() > 0) {
         end += part.len();
         middle.push((part, end));
@@ -81,7 +81,7 @@ impl Writer {
             self.end_step();
         }
         match part {
-            Part::Literal(bytes) => self.literal.extend_from_slice(bytes),
+            Part::Literal(bytes) => self.literal.extend_from_slice_copy(bytes),
             Part::Copy(offset, size) if self.copy.is_empty() => self.copy = offset..offset + size,
             Part::Copy(_, size) => self.copy.end += size,
         }

@@ -36,7 +36,7 @@ pub struct Batch {
     copied: Bytes,
     shared: Vec<SharedValue>,
     /// The end offset of each event in the whole encoding.
-    ends: SmallVec<[usize; 1]>,
+    ends: SmallVec<usize, 1>,
 }
 
 /// Bytes that are not in `copied`: a value that belongs to the store, or a part of a block that
@@ -163,7 +163,7 @@ impl Batch {
 pub(super) struct BatchBuilder {
     copied: Vec<u8>,
     shared: Vec<SharedValue>,
-    ends: SmallVec<[usize; 1]>,
+    ends: SmallVec<usize, 1>,
 }
 
 /// A length to which a [`BatchBuilder`] can be cut back.

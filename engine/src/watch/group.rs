@@ -20,7 +20,7 @@ pub(super) struct Group {
     pub serial: u64,
     /// The watchers that are not dirty. A publish visits only these, so a stalled watcher costs it
     /// nothing.
-    pub idle: SmallVec<[WatcherKey; 2]>,
+    pub idle: SmallVec<WatcherKey, 2>,
     /// The number of dirty watchers.
     pub dirty: usize,
     pub ring: VecDeque<Rc<Batch>>,

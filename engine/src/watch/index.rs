@@ -12,7 +12,7 @@ use crate::mvcc::{End, KeyRange};
 use crate::types::SeededHasher;
 use crate::watch::interval_tree::IntervalTree;
 
-type Groups = SmallVec<[usize; 2]>;
+type Groups = SmallVec<usize, 2>;
 
 /// An index over the key ranges of a hub's groups.
 pub(super) struct Index {

@@ -29,7 +29,7 @@ pub struct Bundle {
     /// The watch ids from `repeat`.
     ids: Vec<i64>,
     /// The responses that are repeated, each with the number of its ids.
-    repeated: SmallVec<[(Parts, usize); 1]>,
+    repeated: SmallVec<(Parts, usize), 1>,
     /// The last response in `bytes`.
     last: Parts,
     count: usize,

@@ -408,11 +408,11 @@ impl Responder {
         let size = head.len() + body_bytes;
         self.check_size(size)?;
         // Small parts are gathered, and go with the next large one.
-        let mut lead = SmallVec::<[u8; LEAD_BYTES]>::new();
+        let mut lead = SmallVec::<u8, LEAD_BYTES>::new();
         if matches!(self.0, Endpoint::Local(_)) {
-            lead.extend_from_slice(&prefix(size));
+            lead.extend_from_slice_copy(&prefix(size));
         }
-        lead.extend_from_slice(head);
+        lead.extend_from_slice_copy(head);
         let mut total = Some(size);
         let mut send = |lead: &[u8], part: Bytes| match &self.0 {
             Endpoint::Local(local) => local.send_payload(lead, total.take(), &part),
@@ -423,7 +423,7 @@ impl Responder {
         };
         for part in parts {
             if part.len() <= COPIED_PAYLOAD_BYTES_MAX {
-                lead.extend_from_slice(&part);
+                lead.extend_from_slice_copy(&part);
             } else {
                 send(&lead, part)?;
                 lead.clear();

@@ -1,6 +1,6 @@
 //! An SVG picture that is filled from top to bottom, and the text in it.
 
-use maud::{Markup, PreEscaped, html};
+use maud::{Html, html};
 
 use crate::report::text::printable;
 
@@ -92,7 +92,7 @@ impl Canvas {
     }
 
     /// Adds an element on top of the others.
-    pub fn add(&mut self, element: Markup) {
+    pub fn add(&mut self, element: Html) {
         self.elements += &element.into_string();
         self.elements.push('\n');
     }
@@ -149,7 +149,7 @@ impl Canvas {
                 font-family="Helvetica, Arial, sans-serif" {
                 style { (DARK_THEME) }
                 rect.paper width="100%" height="100%" fill="#fff" {}
-                "\n" (PreEscaped(self.elements))
+                "\n" (Html::from_already_escaped(self.elements))
             }
         };
         svg.into_string() + "\n"

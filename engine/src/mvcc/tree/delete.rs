@@ -8,7 +8,7 @@ use super::leaf::LEAF_KEYS_MAX;
 use super::{Position, Tree};
 
 /// The keys whose live bits were cleared.
-pub(in crate::mvcc) type KeyIds = SmallVec<[KeyId; LEAF_KEYS_MAX]>;
+pub(in crate::mvcc) type KeyIds = SmallVec<KeyId, LEAF_KEYS_MAX>;
 
 impl Tree {
     /// Deletes up to `count_max` keys of `range`, from the first leaf that has a live one.

@@ -30,7 +30,7 @@ use leaf::{LEAF_KEYS_MAX, LEAF_KEYS_MERGE_THRESHOLD, LEAF_KEYS_MERGED_MAX, Leaf}
 pub(super) use walk::Walk;
 
 /// The path from the root to a leaf: each inner node, with the index of the child taken.
-type Path = SmallVec<[(u32, usize); 8]>;
+type Path = SmallVec<(u32, usize), 8>;
 
 /// The B+tree. Leaves store key ids, so methods that compare keys also take the key table.
 #[derive(Debug)]

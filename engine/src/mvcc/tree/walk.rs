@@ -93,7 +93,7 @@ impl<'a> Walk<'a> {
 }
 
 /// The child indexes of a path. Their lexicographic order is the order of the leaves.
-type Steps = smallvec::SmallVec<[usize; 8]>;
+type Steps = smallvec::SmallVec<usize, 8>;
 
 impl Iterator for Walk<'_> {
     type Item = (KeyId, bool);

@@ -108,7 +108,7 @@ impl Exposition {
 fn series(lines: &mut String, name: &str, labels: Labels<'_>, bound: Option<&str>, value: f64) {
     lines.push_str(name);
     let bound = bound.map(|bound| ("le", bound));
-    let mut all: SmallVec<[(&str, &str); 8]> = labels.iter().copied().chain(bound).collect();
+    let mut all: SmallVec<(&str, &str), 8> = labels.iter().copied().chain(bound).collect();
     all.sort_unstable();
     for (index, (label, text)) in all.iter().enumerate() {
         lines.push(if index == 0 { '{' } else { ',' });

@@ -176,7 +176,7 @@ fn check(
     entries: &[Rc<Entry>],
     command: &Command,
 ) -> Result<LimitReservation, Status> {
-    let mut puts = SmallVec::<[&PutRequest; 2]>::new();
+    let mut puts = SmallVec::<&PutRequest, 2>::new();
     match command {
         Command::Put(put) => puts.push(put),
         Command::Txn(txn) if !frees_space(command) => collect_puts(txn, &mut puts),
@@ -214,7 +214,7 @@ fn check(
 
 /// Appends the puts in both branches of `txn` and of its nested transactions to `puts`. The
 /// recursion is bounded, because request validation limits the nesting depth.
-fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut SmallVec<[&'a PutRequest; 2]>) {
+fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut SmallVec<&'a PutRequest, 2>) {
     for op in txn.success.iter().chain(&txn.failure) {
         match &op.request {
             Some(Request::RequestPut(put)) => puts.push(put),
