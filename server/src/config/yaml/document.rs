@@ -85,12 +85,13 @@ impl Document {
             let (event, span) = event.map_err(|error| syntax_error(&error))?;
             let line = span.start.line();
             let (id, anchor) = match event {
-                Event::SequenceStart(_, anchor, _) | Event::MappingStart(_, anchor, _) => {
-                    let is_map = matches!(event, Event::MappingStart(..));
+                Event::SequenceStart { anchor_id: anchor, .. }
+                | Event::MappingStart { anchor_id: anchor, .. } => {
+                    let is_map = matches!(event, Event::MappingStart { .. });
                     open.push(OpenCollection { line, anchor, is_map, children: Vec::new() });
                     continue;
                 }
-                Event::SequenceEnd | Event::MappingEnd => {
+                Event::SequenceEnd { .. } | Event::MappingEnd { .. } => {
                     let done = open.pop().expect("the parser ends only what it has started");
                     let content = if done.is_map {
                         Content::Map(document.mapping(&done.children, &mut key_budget)?)
@@ -99,19 +100,18 @@ impl Document {
                     };
                     (document.add(done.line, content), Some(done.anchor))
                 }
-                Event::Scalar(value, style, anchor, tag) => {
+                Event::Scalar { value, style, anchor_id, tag, .. } => {
                     // The parser reports a missing value as `~`.
-                    let is_missing = value == "~" && span.slice(text) != Some("~");
-                    let value = if is_missing && style == ScalarStyle::Plain { "" } else { &value };
+                    let value = if style.is_omitted() { "" } else { &value };
                     let content = scalar(value, style, tag.as_deref())
                         .map_err(|reason| format!("line {line}: {reason}"))?;
-                    (document.add(line, content), Some(anchor))
+                    (document.add(line, content), Some(anchor_id))
                 }
-                Event::Alias(anchor) => match anchors.get(&anchor) {
+                Event::Alias { anchor_id, .. } => match anchors.get(&anchor_id) {
                     Some(id) => (*id, None),
                     None => return Err(format!("line {line}: an anchor's value contains itself")),
                 },
-                Event::DocumentEnd => break,
+                Event::DocumentEnd { .. } => break,
                 _ => continue,
             };
             anchors.extend(anchor.map(|anchor| (anchor, id)));
@@ -121,7 +121,7 @@ impl Document {
             }
         }
         document.ignored_line = events.find_map(|event| match event {
-            Ok((Event::Scalar(value, ..), span)) if value != "~" => Some(span.start.line()),
+            Ok((Event::Scalar { value, .. }, span)) if value != "~" => Some(span.start.line()),
             Ok(_) => None,
             Err(error) => Some(error.marker().line()),
         });
@@ -221,7 +221,7 @@ fn scalar(value: &str, style: ScalarStyle, tag: Option<&Tag>) -> Result<Content,
     let text = value.to_owned();
     let name = tag.map(|tag| tag.suffix_in_namespace("tag:yaml.org,2002:").unwrap_or_default());
     Ok(match name.as_deref() {
-        None if style != ScalarStyle::Plain => Content::Quoted(text),
+        None if !matches!(style, ScalarStyle::Plain { .. }) => Content::Quoted(text),
         None if matches!(value, "" | "~" | "null" | "Null" | "NULL") => Content::Null(text),
         None | Some("int" | "float" | "bool" | "merge") => Content::Plain(text),
         Some("null") => Content::Null(text),
