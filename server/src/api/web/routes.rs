@@ -27,7 +27,7 @@ pub async fn handle(router: &Router, request: &Request) -> Response {
     let (io, source) = (&router.io, &*router.source);
     let limit = router.settings.read_time_max;
     let path = request.path.as_str();
-    // Like Go's mux, canonicalize the path without decoding it. A redirect then escapes it twice.
+    // Like Go's mux, canonicalize the path without decoding it.
     let sent = request.raw_path();
     let canonical = target::clean(sent);
     if canonical != sent && request.method != "CONNECT" {

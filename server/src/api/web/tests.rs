@@ -435,7 +435,7 @@ fn canonical_paths() {
         let page = "<a href=\"/health?a=b\">Temporary Redirect</a>.\n\n";
         assert_eq!(status_and_body(&response), (307, page), "{path}");
     }
-    assert!(get("//a%20b").contains("\r\nLocation: /a%2520b\r\n"));
+    assert!(get("//a%20b").contains("\r\nLocation: /a%20b\r\n"));
     assert_eq!(status_and_body(&get("/x/%2e%2e/health")).0, 404);
     let posted = send_request(Port::Client, FakeStatus::default(), "POST", "//health");
     assert!(status_and_body(&posted) == (307, "") && !posted.contains("Content-Type"));

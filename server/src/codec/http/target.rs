@@ -1,8 +1,21 @@
 //! Request targets: percent-decoding, path canonicalization and URL encoding.
 
-use std::fmt::Write;
-
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use ringbolt_connect::uri;
+
+/// The ASCII characters that Go does not accept in an encoded path.
+const ILLEGAL_IN_PATH: &AsciiSet = &CONTROLS
+    .add(b' ')
+    .add(b'"')
+    .add(b'#')
+    .add(b'<')
+    .add(b'>')
+    .add(b'\\')
+    .add(b'^')
+    .add(b'`')
+    .add(b'{')
+    .add(b'|')
+    .add(b'}');
 
 /// Whether `number`, the text after `HTTP/`, is `1.` followed by one digit.
 #[must_use]
@@ -47,7 +60,7 @@ pub fn decode_query(text: &str) -> String {
 }
 
 fn decode(text: &str) -> String {
-    percent_encoding::percent_decode_str(text).decode_utf8_lossy().into_owned()
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
 /// The canonical form of a path: without empty, `.` and `..` segments. A trailing slash is kept.
@@ -67,21 +80,13 @@ pub fn clean(path: &str) -> String {
     format!("/{}{end}", parts.join("/"))
 }
 
-/// Builds a URL by percent-encoding `path` and appending `query` unchanged.
+/// Builds a URL from a path and a query as a client has sent them. The path keeps its escapes.
 #[must_use]
 pub fn url(path: &str, query: Option<&str>) -> String {
-    let mut url = String::with_capacity(path.len());
-    for byte in path.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte) {
-            url.push(char::from(byte));
-        } else {
-            // Writing to a `String` cannot fail.
-            let _ = write!(url, "%{byte:02X}");
-        }
-    }
+    let path = utf8_percent_encode(path, ILLEGAL_IN_PATH);
     match query {
-        Some(query) if !query.is_empty() => format!("{url}?{query}"),
-        _ => url,
+        Some(query) if !query.is_empty() => format!("{path}?{query}"),
+        _ => path.to_string(),
     }
 }
 
@@ -124,6 +129,9 @@ mod tests {
             assert_eq!(clean(path), expected);
         }
         assert_eq!(url("/a b/\"", Some("x=%41")), "/a%20b/%22?x=%41");
-        assert_eq!(url("/a", Some("")), "/a");
+        assert_eq!(url("/a%20b/(c)[d]", Some("")), "/a%20b/(c)[d]");
+        // A browser would read a decoded slash, or a backslash, as the start of another host.
+        assert_eq!(url("/%2Fhost/ü", None), "/%2Fhost/%C3%BC");
+        assert_eq!(url("/\\host", None), "/%5Chost");
     }
 }
