@@ -44,7 +44,7 @@ add_needed() { # add_needed ELF_FILE: the libraries that it needs, and theirs
 add_library() { # add_library NAME
     local path
     [ ! -e "$ROOTFS/usr/lib/$1" ] || return 0
-    path=$(find_library "$1") || die "$LINKER does not find $1, which the image needs; install it"
+    path=$(find_library "$1") || die "$1, which the image needs, is not beside the glibc of $LINKER; install it"
     install -m 0755 "$path" "$ROOTFS/usr/lib/$1"
     LIBRARIES+=("$path")
     add_needed "$path"

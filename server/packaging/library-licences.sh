@@ -5,10 +5,12 @@ knows_library_licences() {
     [ -n "${LIBRARY_LICENSES:-}" ] || { command -v dpkg-query >/dev/null && [ -d /usr/share/common-licenses ]; }
 }
 
-find_library() { # find_library NAME: prints the path at which $LINKER finds it, or fails
-    local path
-    path=$("$LINKER" -print-file-name="$1")
-    [[ $path == /* ]] && realpath -e "$path"
+# Libraries come from the folder of the glibc that $LINKER uses. A compiler from outside the distribution
+# has its own libgcc_s elsewhere, and no package would tell that file's licence and source.
+find_library() { # find_library NAME: prints its path, or fails
+    local glibc
+    glibc=$("$LINKER" -print-file-name=libc.so.6)
+    [[ $glibc == /* ]] && realpath -qe "$(dirname "$(realpath "$glibc")")/$1"
 }
 
 debian_packages() { # debian_packages LIBRARY...: dpkg may know /usr/lib/NAME as /lib/NAME

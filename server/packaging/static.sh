@@ -41,8 +41,11 @@ stage_static_tarball() { # stage_static_tarball TARBALL_TREE TREE: the same, but
     rm "$tree/ringbolt-backup.service.in" # it runs ringbolt-admin
     "${CROSS}strip" --strip-debug -o "$tree/bin/ringbolt" "$STATIC_SERVER"
     chmod 0755 "$tree/bin/ringbolt"
-    { libc=$(find_library libc.a) && libgcc=$(find_library libgcc_eh.a); } ||
-        die "$LINKER does not find libc.a and libgcc_eh.a, whose licences the static server needs; install them"
+    { libc=$(find_library libc.a) && libgcc=$(find_library libgcc_s.so.1); } ||
+        die "the static server needs the licences of libc.a and libgcc_s.so.1; install them beside the glibc of $LINKER"
     add_library_licences "$doc/static" "$doc/static/common-licenses" "$libc" "$libgcc"
+    # Every libgcc has the same licence, but the linked one is the compiler's, which may be in no package.
+    rm -f "$doc"/static/libgcc*/source
+    "$LINKER" --version | sed -n 1p >"$doc/static/compiler"
     install -m 0644 "$HERE/static-notice.txt" "$doc/THIRD-PARTY-STATIC"
 }
