@@ -383,7 +383,7 @@ fn last_batch(folder: &Path) -> u64 {
     let segments = paths.filter(|path| path.extension().is_some_and(|it| it == "wal"));
     let last_in_segment = |path| {
         let bytes = fs::read(path).expect("a segment");
-        let headers = bytes.chunks_exact(128).filter(|chunk| chunk.starts_with(b"RBWB"));
+        let headers = bytes.as_chunks::<128>().0.iter().filter(|chunk| chunk.starts_with(b"RBWB"));
         headers.map(|header| number_at(header, 24)).max()
     };
     segments.filter_map(last_in_segment).max().expect("a batch")

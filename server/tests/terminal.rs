@@ -278,7 +278,7 @@ fn any_other_hang_up_signal_reloads() {
         write_launcher(&dir);
         let terminal = Terminal::run(&dir, line);
         await_log(&dir, READY);
-        let _open = Some(terminal).filter(|_| !closes);
+        let _open = (!closes).then_some(terminal);
         thread::sleep(pause);
         let server = pid_in(&dir, "pid");
         kill_process(server, Signal::HUP).unwrap();

@@ -235,7 +235,7 @@ impl Manifest {
         }
         let mut boot_id = [0; 16];
         boot_id.copy_from_slice(&slot[64..80]);
-        let segments = slot[FIXED_BYTES..].chunks_exact(SEGMENT_BYTES).take(count);
+        let segments = slot[FIXED_BYTES..].as_chunks::<SEGMENT_BYTES>().0.iter().take(count);
         let segments = segments.map(|bytes| SegmentEntry {
             number: u32_at(bytes, 0),
             blocks: u32_at(bytes, 4),

@@ -59,7 +59,6 @@ enum Command {
 
 /// Runs the command line of this process. Exits with 2 for wrong arguments, and 1 for a failure.
 /// `status` and `top` also tell the state of the cluster by their exit status.
-#[must_use]
 pub fn run() -> ExitCode {
     let arguments = match Arguments::try_parse_from(words()) {
         Ok(arguments) => arguments,

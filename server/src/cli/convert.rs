@@ -66,7 +66,6 @@ pub struct Options {
 
 /// Runs the command; `input` has the whole command line. Exits with 2 for wrong arguments, and with
 /// 1 if the conversion would fail, or the directory was not given back.
-#[must_use]
 pub fn run(input: &Input<'_>) -> ExitCode {
     let result = match Options::try_parse_from(&input.arguments[1..]) {
         Ok(options) if options.undo => run_undo(&options),

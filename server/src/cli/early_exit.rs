@@ -11,7 +11,6 @@ use crate::process::fatal::Kind;
 
 /// Prints the output and the log lines of `exit`, and returns its exit code. `default_format`
 /// applies if the settings choose none.
-#[must_use]
 pub fn finish(mut exit: Exit, default_format: LogFormat) -> ExitCode {
     // Only the human format is used here. As in etcd, the console format applies only once the
     // configuration is valid.
@@ -34,7 +33,6 @@ pub fn finish(mut exit: Exit, default_format: LogFormat) -> ExitCode {
 }
 
 /// Ends the process because a setting is invalid.
-#[must_use]
 pub fn invalid_setting(error: &str, format: LogFormat) -> ExitCode {
     let notices = vec![Notice::warn(VERIFY_FAILED, vec![("error", error.into())])];
     finish(Exit { notices, code: 1, ..Exit::default() }, format)

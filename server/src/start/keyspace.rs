@@ -56,7 +56,7 @@ pub async fn open(shard: Rc<Shard>, index: usize, sockets: Sockets) {
     let telling = log::tells_people()
         .then(|| shard.io.spawn("start-events", events::report_start(shard.clone(), index)));
     let report = match start_and_serve(&shard, index, sockets).await {
-        Ok(serving) => Report::Ready(serving),
+        Ok(serving) => Report::Ready(Box::new(serving)),
         Err(report) => report,
     };
     waiting.abort();

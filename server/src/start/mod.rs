@@ -75,7 +75,7 @@ enum Report {
     /// A keyspace's replica has started, so it should be closed before the process exits.
     Started,
     /// A keyspace is serving clients.
-    Ready(Serving),
+    Ready(Box<Serving>),
     /// A keyspace has learned that this member was removed from the cluster.
     Removed,
     /// A shard failed to start.
@@ -135,7 +135,6 @@ pub fn log_summary(config: &Config, keyspaces: &[Serving]) {
 
 /// Runs the server until a signal, its removal from the cluster or a fatal error. After a signal
 /// the process ends by that signal.
-#[must_use]
 pub fn run(
     config: Config,
     notices: &[Notice],
@@ -377,7 +376,7 @@ fn coordinate(
                 return Ok(Ending::Removed);
             }
             Report::Ready(serving) => {
-                ready.push(serving);
+                ready.push(*serving);
                 if ready.len() == config.keyspaces.len() {
                     ready.sort_by_key(|serving| serving.index);
                     signals::notify_ready();

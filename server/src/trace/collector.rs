@@ -100,7 +100,7 @@ impl Collector {
             self.received_bytes += connection.receive_at_most(usize::MAX, &mut responses)?;
             if let Some(response) = responses.into_iter().find(|it| it.stream == stream) {
                 // After an error the stream may be open still, with a part of the request.
-                self.idle = Some(connection).filter(|_| response.error.is_none());
+                self.idle = response.error.is_none().then_some(connection);
                 return Ok(response);
             }
         }

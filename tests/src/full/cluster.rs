@@ -346,7 +346,7 @@ async fn probe_reads(shared: Rc<Shared>, io: Io, node: usize, replica: Rc<Replic
 /// alarm as any client's would.
 async fn probe_writes(shared: Rc<Shared>, io: Io, node: usize, replica: Rc<Replica>) {
     let member = &shared.members[node];
-    for number in member.probed.get() + 1.. {
+    for number in member.probed.get() + 1..u64::MAX {
         io.sleep(PROBE_INTERVAL).await;
         if member.is_ready.get() && !shared.are_writes_paused.get() {
             let write = put(format!("{PROBE_PREFIX}{node}"), number.to_be_bytes().to_vec());

@@ -278,7 +278,7 @@ impl Run {
         for (write, revision) in steps.into_iter().rev() {
             let before = Revision(revision - 1);
             let fence = Command::Fence { revision: before, compacted: before };
-            let fence = Some(fence).filter(|_| before > state.mvcc.revision());
+            let fence = (before > state.mvcc.revision()).then_some(fence);
             for command in fence.into_iter().chain([put(write)]) {
                 state.apply(state.applied().next(), Term(1), &command).expect("it is valid");
             }

@@ -79,7 +79,8 @@ fn field(header: &[u8], offset: usize) -> u64 {
 
 /// The highest epoch and sequence number among the headers in `block` that are not torn.
 fn newest_batch(block: &[u8]) -> (u64, u64) {
-    let headers = block.chunks_exact(HEADER_BYTES).filter(|chunk| chunk.starts_with(MAGIC));
+    let headers =
+        block.as_chunks::<HEADER_BYTES>().0.iter().filter(|chunk| chunk.starts_with(MAGIC));
     let orders = headers.map(|header| (field(header, EPOCH_AT), field(header, SEQUENCE_AT)));
     orders.filter(|(epoch, sequence)| (epoch | sequence) >> 32 == 0).max().unwrap_or_default()
 }

@@ -48,14 +48,13 @@ struct Crc(u32);
 
 impl Crc {
     fn feed(&mut self, bytes: &[u8]) {
-        let mut eights = bytes.chunks_exact(8);
-        for eight in &mut eights {
-            let mut mixed: [u8; 8] = eight.try_into().expect("chunks of eight");
+        let (eights, rest) = bytes.as_chunks::<8>();
+        for mut mixed in eights.iter().copied() {
             mixed.iter_mut().zip(self.0.to_le_bytes()).for_each(|(byte, crc)| *byte ^= crc);
             let steps = STEPS.iter().rev().zip(mixed);
             self.0 = steps.fold(0, |crc, (steps, byte)| crc ^ steps[usize::from(byte)]);
         }
-        for byte in eights.remainder() {
+        for byte in rest {
             let [low, ..] = (self.0 ^ u32::from(*byte)).to_le_bytes();
             self.0 = (self.0 >> 8) ^ STEPS[0][usize::from(low)];
         }

@@ -70,7 +70,7 @@ pub fn find_copies(value: &[u8], sources: &[(usize, &[u8])]) -> Vec<Copied> {
     let mut blocks: HashMap<&[u8], [Option<usize>; SOURCES_MAX]> =
         HashMap::with_capacity(value.len() / BLOCK_BYTES);
     for (index, (_, source)) in sources.iter().enumerate() {
-        for (number, block) in source.chunks_exact(BLOCK_BYTES).enumerate() {
+        for (number, block) in source.as_chunks::<BLOCK_BYTES>().0.iter().enumerate() {
             blocks.entry(block).or_default()[index].get_or_insert(number * BLOCK_BYTES);
         }
     }
@@ -109,7 +109,7 @@ pub fn find_copies(value: &[u8], sources: &[(usize, &[u8])]) -> Vec<Copied> {
 }
 
 fn common_prefix(one: &[u8], other: &[u8]) -> usize {
-    let chunks = common(one.chunks_exact(CHUNK_BYTES), other.chunks_exact(CHUNK_BYTES));
+    let chunks = common(one.as_chunks::<CHUNK_BYTES>().0.iter(), other.as_chunks().0.iter());
     let at = chunks * CHUNK_BYTES;
     at + common(one[at..].iter(), other[at..].iter())
 }

@@ -29,7 +29,7 @@ fn busy(io: &Io) {
     io.spawn("busy", async move {
         inner.disk().create_dir_all("/d".as_ref()).await.expect("made");
         let file = inner.disk().open("/d/f".as_ref(), OpenFlags::CREATE).await.expect("opens");
-        for round in 0u64.. {
+        for round in 0..u64::MAX {
             let mut buffer = AlignedBuffer::zeroed(4096);
             buffer[..8].copy_from_slice(&inner.random_u64().to_le_bytes());
             let offset = round % 16 * 4096;
@@ -266,8 +266,8 @@ fn streams_carry_bytes_in_order() {
                 }
             }
             assert_eq!(all.len(), 3_000_000);
-            let words = all.chunks_exact(4).zip(0u32..);
-            assert!(words.into_iter().all(|(part, at)| part == at.to_le_bytes()));
+            let words = all.as_chunks::<4>().0.iter().zip(0u32..);
+            assert!(words.into_iter().all(|(part, at)| *part == at.to_le_bytes()));
             stream
                 .write(vec![Bytes::from_static(b"thanks")])
                 .await

@@ -27,14 +27,13 @@ impl Trace {
     /// Uses four independent lanes, so that hashing a block is cheaper than copying it.
     pub(super) fn fold_bytes(&mut self, bytes: &[u8]) {
         let mut lanes = [1u64, 2, 3, 4];
-        let mut chunks = bytes.chunks_exact(32);
-        for chunk in &mut chunks {
-            for (lane, word) in lanes.iter_mut().zip(chunk.chunks_exact(8)) {
-                let word = u64::from_le_bytes(word.try_into().expect("chunks of eight"));
-                *lane = (lane.rotate_left(5) ^ word).wrapping_mul(FACTOR);
+        let (chunks, rest) = bytes.as_chunks::<32>();
+        for chunk in chunks {
+            for (lane, word) in lanes.iter_mut().zip(chunk.as_chunks().0) {
+                *lane = (lane.rotate_left(5) ^ u64::from_le_bytes(*word)).wrapping_mul(FACTOR);
             }
         }
-        for byte in chunks.remainder() {
+        for byte in rest {
             lanes[0] = (lanes[0].rotate_left(5) ^ u64::from(*byte)).wrapping_mul(FACTOR);
         }
         self.fold_all(&lanes);

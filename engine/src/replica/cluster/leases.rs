@@ -80,7 +80,6 @@ impl Replica {
     }
 
     /// The ids for `LeaseLeases`, from this member's state.
-    #[must_use]
     pub fn lease_list(&self) -> read::LeaseIds {
         read::lease_leases(&self.state.borrow(), self.lessor.borrow().deadlines())
     }

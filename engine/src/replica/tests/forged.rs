@@ -31,7 +31,7 @@ fn stopped() -> Harness {
 fn forge_manifest(harness: &mut Harness, at: usize, bytes: &[u8]) {
     let mut manifest =
         harness.world.read_file(harness.machine, Path::new(MANIFEST)).expect("it is there");
-    for slot in manifest.chunks_exact_mut(BLOCK_BYTES) {
+    for slot in manifest.as_chunks_mut::<BLOCK_BYTES>().0 {
         slot[at..at + bytes.len()].copy_from_slice(bytes);
         let checksum = crc32fast::hash(&[&slot[..8], &slot[12..]].concat());
         slot[8..12].copy_from_slice(&checksum.to_le_bytes());

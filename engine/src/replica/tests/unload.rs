@@ -109,7 +109,7 @@ fn a_member_outlives_a_failed_snapshot_and_its_leader() {
         cluster.world.run_for(10 * SECOND);
         RESIDENT_BYTES.set(0);
         let reloaded = replica.state().mvcc.hash_kv(0).ok();
-        assert_eq!(reloaded, Some(before).filter(|_| mode != Mode::Memory));
+        assert_eq!(reloaded, (mode != Mode::Memory).then_some(before));
         assert_caught_up(&mut cluster, behind, third);
     }
 }

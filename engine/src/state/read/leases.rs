@@ -55,7 +55,6 @@ pub fn lease_with_remaining(
 }
 
 /// The ids for `LeaseLeases`, as they are now. The leader lists them by expiry, others by id.
-#[must_use]
 pub fn lease_leases(state: &State, deadlines: &Deadlines) -> LeaseIds {
     match deadlines.len() == state.leases.len() {
         true => Box::new(deadlines.ids()),

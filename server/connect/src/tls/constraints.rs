@@ -214,7 +214,7 @@ fn mailbox(text: &str) -> Option<(String, String)> {
         true => !local.contains(['\0', '\r', '\n']),
         false => !local.split('.').any(str::is_empty),
     };
-    Some((local, domain(rest.as_str())?)).filter(|_| is_valid && text.is_ascii())
+    (is_valid && text.is_ascii()).then_some((local, domain(rest.as_str())?))
 }
 
 /// Parses an IP address followed by its mask.

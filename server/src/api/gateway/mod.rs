@@ -129,7 +129,7 @@ async fn call(
     };
     let mut cause = Status::canceled();
     let upload = async {
-        let stream = Some(sender).filter(|_| method.mode == Mode::Bidi);
+        let stream = (method.mode == Mode::Bidi).then_some(sender);
         if let Err(status) = requests.forward_until_closed(stream).await {
             cause = status;
         }

@@ -19,7 +19,6 @@ const USAGE: &str = "  ringbolt config check [FILE | flags]
 
 /// Runs the command; `input` has the whole command line. Exits with 0 if the configuration is
 /// valid, and otherwise with the code of the failed start.
-#[must_use]
 pub fn run(input: &Input<'_>) -> ExitCode {
     let exit = match input.arguments {
         [program, _, command, flags @ ..] if command == "check" => {

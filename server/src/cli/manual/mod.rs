@@ -14,7 +14,6 @@ use ringbolt_io::error_text;
 
 /// Runs one of the two commands; `arguments` is the whole command line. Exits with 2 for wrong
 /// arguments and with 1 when standard output cannot be written.
-#[must_use]
 pub fn run(arguments: &[String]) -> ExitCode {
     let matches = match command::server().try_get_matches_from(arguments) {
         Ok(matches) => matches,

@@ -46,7 +46,6 @@ struct Options {
 
 /// Runs the command with the arguments after `recover`. Exits with 2 for wrong arguments and with 1
 /// if the WAL could not be recovered.
-#[must_use]
 pub fn run(arguments: &[String]) -> ExitCode {
     if arguments.iter().any(|word| ["-h", "-help", "--help"].contains(&word.as_str())) {
         println!("{USAGE}");

@@ -130,7 +130,6 @@ pub fn position(arguments: &[String]) -> Option<usize> {
 }
 
 /// Runs the command. `arguments` is the whole command line, for which [`position`] gave `at`.
-#[must_use]
 pub fn run(arguments: &[String], at: usize) -> ExitCode {
     let words = arguments[..at].iter().chain(&arguments[at + 1..]);
     let parsed = match Arguments::try_parse_from(words) {

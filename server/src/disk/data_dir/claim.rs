@@ -147,7 +147,7 @@ impl DirectoryClaim {
     /// Locks the markers that exist. The one directly in the data directory (layouts 1 to 5) comes
     /// first, because a migration may move it into `member/` meanwhile.
     fn lock_markers(&mut self, data_dir: &Path) -> Result<(), String> {
-        let outer = Some(data_dir.join(MARKER)).filter(|_| !marker::is_unfinished(data_dir));
+        let outer = (!marker::is_unfinished(data_dir)).then(|| data_dir.join(MARKER));
         for path in outer.into_iter().chain([data_dir.join(MEMBER).join(MARKER)]) {
             let file = path.metadata().ok().map(|file| (file.dev(), file.ino()));
             let Some(file) = file.filter(|file| !self.locked.contains(file)) else { continue };

@@ -116,7 +116,7 @@ impl<'a> Description<'a> {
         let [first, second] = [0, 1].map(|at| value.get(at).copied().unwrap_or(0));
         let number = first % VALUES;
         match ITEMS[item] {
-            "pathlen" => self.path_length = Some(number).filter(|_| self.has(CA)),
+            "pathlen" => self.path_length = self.has(CA).then_some(number),
             "policy" => self.policies.push(number),
             "map" => drop(self.mappings.insert((number, second % VALUES))),
             "require" => self.required_after = Some(number),

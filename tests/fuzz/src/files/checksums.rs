@@ -64,7 +64,9 @@ impl Layout {
         let mut new = HashMap::new();
         for (name, file) in files.iter_mut().filter(|(name, file)| !self.is_untouched(name, file)) {
             if name == "mark" {
-                Arc::make_mut(file).chunks_exact_mut(BLOCK).for_each(seal_around);
+                for slot in Arc::make_mut(file).as_chunks_mut::<BLOCK>().0 {
+                    seal_around(slot);
+                }
             } else if let Some(root) = self.roots.get(name) {
                 note(&mut new, *root, seal_checkpoint(Arc::make_mut(file).as_mut_slice()));
             }

@@ -88,7 +88,7 @@ pub fn forge(script: &mut Script<'_>, layout: &Layout, files: &mut Files) {
         }
         _ => {
             let mode_and_flags = [script.byte() % 4, script.byte()];
-            for slot in manifest(files).unwrap_or_default().chunks_exact_mut(BLOCK) {
+            for slot in manifest(files).unwrap_or_default().as_chunks_mut::<BLOCK>().0 {
                 put(slot, 12, &mode_and_flags);
             }
         }

@@ -53,10 +53,9 @@ impl Client {
                     }
                 }
                 (kind::SETTINGS, _) => {
-                    for setting in payload.chunks_exact(6).filter(|setting| setting[..2] == [0, 4])
-                    {
-                        let size =
-                            u32::from_be_bytes(setting[2..].try_into().expect("six less two"));
+                    for setting in payload.as_chunks::<6>().0 {
+                        let [0, 4, size @ ..] = *setting else { continue };
+                        let size = u32::from_be_bytes(size);
                         self.initial_max = self.initial_max.max(u64::from(size));
                     }
                 }

@@ -69,7 +69,9 @@ impl<'a> Resets<'a> {
         let mut resets = Resets { chains, orders: Vec::new(), states: Vec::new() };
         let mut with_keys = None;
         for (place, &last) in order.iter().enumerate() {
-            with_keys = Some(last).filter(|_| !is_empty(&objects[last].end)).or(with_keys);
+            if !is_empty(&objects[last].end) {
+                with_keys = Some(last);
+            }
             let later = if is_continued[last] { &[] } else { &order[place + 1..] };
             let Some((cause, companions)) = reset_after(chains, last, later) else { continue };
             resets.orders.push(chains.order(last));

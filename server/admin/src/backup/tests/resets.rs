@@ -22,7 +22,7 @@ fn at(id: u64, fenced: i64, index: u64, revision: i64, keys: u64) -> Position {
         index,
         term: 2,
         revision,
-        keys: Some(keys).filter(|_| id != 0),
+        keys: (id != 0).then_some(keys),
         rolling_hash: id << 32 ^ index << 16 ^ revision.cast_unsigned() ^ keys << 48,
         ..Position::default()
     }
