@@ -77,10 +77,7 @@ impl Splitter {
                 match byte {
                     b'"' => self.in_string = true,
                     b'{' | b'[' if self.depth == DEPTH_MAX => {
-                        let bracket = char::from(*byte);
-                        return Err(invalid(format!(
-                            "invalid character '{bracket}' exceeded max depth"
-                        )));
+                        return Err(invalid("exceeded max depth".to_owned()));
                     }
                     b'{' | b'[' => self.depth += 1,
                     b'}' | b']' => self.depth = self.depth.saturating_sub(1),

@@ -206,7 +206,7 @@ fn deep_nesting() {
     let bytes = decode(&txn.request(), &nested(DEPTH_MAX / 3)).expect("within the limit");
     assert!(crate::codec::grpc::unmarshal::<TxnRequest>(bytes.into(), txn.method().mode).is_ok());
     let too_deep = decode(&txn.request(), &nested(DEPTH_MAX / 3 + 1));
-    assert_eq!(too_deep, Err("invalid character '[' exceeded max depth".to_owned()));
+    assert_eq!(too_deep, Err("exceeded max depth".to_owned()));
     let text = nested(DEPTH_MAX / 3).replace("success", "responses").replace("request", "response");
     let response = decode(&txn.response(), &text).expect("within the limit");
     assert_eq!(encode(&txn.response(), &response, (1000, 1000)), text);
