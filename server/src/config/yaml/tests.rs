@@ -206,7 +206,7 @@ fn type_errors() {
     ];
     for (key, value, go_value, go_type, found, advice) in rows {
         let expected = format!(
-            "{head} {go_value} into Go struct field configYAML.Config.{key} of type {go_type}; \
+            "{head} {go_value} into Go struct field .{key} of type {go_type}; \
              line 2: {key} has {found}; write {advice}"
         );
         assert_eq!(error(&format!("# comment\n{key}: {value}\n")), expected);
@@ -214,12 +214,12 @@ fn type_errors() {
     let rows = [
         (
             "socket-options:\n  reuse-port: 5\n",
-            "number into Go struct field SocketOpts.Config.socket-options.reuse-port of type bool; \
+            "number into Go struct field .socket-options.reuse-port of type bool; \
              line 2: socket-options.reuse-port has `5`; write true or false, without quotes",
         ),
         (
             "client-transport-security: 5\n",
-            "number into Go struct field configYAML.configJSON.client-transport-security of type \
+            "number into Go struct field .client-transport-security of type \
              embed.securityConfig; line 1: client-transport-security has `5`; write its keys on \
              indented lines below it",
         ),

@@ -20,11 +20,8 @@ pub fn of_root(node: &Node) -> String {
 /// The error for a key such as `socket-options` whose value is not a mapping.
 #[must_use]
 pub fn of_section(node: &Node, key: &str) -> String {
-    let target = if key.ends_with("-security") {
-        format!("Go struct field configYAML.configJSON.{key} of type embed.securityConfig")
-    } else {
-        format!("Go struct field configYAML.Config.{key} of type map")
-    };
+    let go_type = if key.ends_with("-security") { "embed.securityConfig" } else { "map" };
+    let target = format!("Go struct field .{key} of type {go_type}");
     message(node, &target, key, "its keys on indented lines below it")
 }
 
@@ -40,7 +37,7 @@ pub fn of_value(node: &Node, flag: &Flag) -> String {
         Kind::List | Kind::Set | Kind::Repeated => "[]string",
         _ => "string",
     };
-    let target = format!("Go struct field {}.{} of type {go_type}", go_struct(flag), flag.yaml);
+    let target = format!("Go struct field .{} of type {go_type}", flag.yaml);
     message(node, &target, flag.yaml, &advice(node, flag))
 }
 
@@ -117,21 +114,5 @@ fn advice(node: &Node, flag: &Flag) -> String {
         Kind::Text | Kind::Word(_) | Kind::QuotedWord(_) => {
             "one string, in quotes if it starts with [ or {".to_owned()
         }
-    }
-}
-
-/// Returns the struct name that Go's JSON decoder reports for the flag.
-fn go_struct(flag: &Flag) -> &'static str {
-    match flag.yaml.rsplit_once('.').map_or("", |(parent, _)| parent) {
-        "" if matches!(flag.kind, Kind::Urls | Kind::CommaList | Kind::Origins) => {
-            "configYAML.configJSON"
-        }
-        "" => "configYAML.Config",
-        "socket-options" => "SocketOpts.Config",
-        "discovery-config" => "DiscoveryConfig.Config",
-        "discovery-config.client" => "ConfigSpec.Config",
-        "discovery-config.client.secure" => "SecureConfig.Config",
-        "discovery-config.client.auth" => "AuthConfig.Config",
-        _ => "securityConfig.configJSON",
     }
 }
