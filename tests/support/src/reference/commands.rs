@@ -6,9 +6,9 @@ use clap::{Arg, Command};
 
 use super::{code, prose, table};
 
-/// A set of fewer shared options than this is repeated under each command instead of listed once,
-/// which is easier to read.
-const SHARED_OPTIONS_MIN: usize = 4;
+/// Two commands that share fewer options than this both list them, because a link would save almost
+/// nothing.
+const OPTIONS_OF_A_PAIR_MIN: usize = 4;
 const HEAD: [&str; 3] = ["argument", "default", "meaning"];
 
 type Row = [String; 3];
@@ -27,6 +27,22 @@ struct Shared<'a> {
     rows: Vec<Row>,
 }
 
+impl Shared<'_> {
+    /// The heading names the first option. Other pages link to it, and a number would lead them to
+    /// the wrong table as soon as a set is added before this one.
+    fn heading(&self) -> String {
+        let others = if self.rows.len() > 1 { " and others" } else { "" };
+        format!("{}{others}", flag(&self.rows[0]))
+    }
+
+    /// The names of all options, as a link to their table.
+    fn link(&self) -> String {
+        let flags = Vec::from_iter(self.rows.iter().map(flag)).join(", ");
+        let anchor = self.heading().replace('`', "").replace(' ', "-").to_lowercase();
+        format!("[{flags}](#{anchor})")
+    }
+}
+
 /// Renders the reference of `program` as Markdown: an index, a section for each command, and the
 /// options that they share.
 #[must_use]
@@ -40,17 +56,20 @@ pub fn commands(program: Command) -> String {
         let own = rows.iter().filter(|row| !shared.iter().any(|set| set.rows.contains(row)));
         text += &format!("\n## {name}\n\n{introduction}");
         text += &table(HEAD, &Vec::from_iter(own.cloned()));
-        for (set, number) in shared.iter().zip(1..).filter(|(set, _)| set.names.contains(&&**name))
-        {
-            let flags = set.rows.iter().filter_map(|row| row[0].split(['`', ' ', '=', '[']).nth(1));
-            let flags = Vec::from_iter(flags.map(code)).join(", ");
-            text += &format!("\n[Shared options {number}](#shared-options-{number}): {flags}.\n");
+        let sets = shared.iter().filter(|set| set.names.contains(&&**name));
+        let sets = Vec::from_iter(sets.map(Shared::link));
+        if !sets.is_empty() {
+            text += &format!("\nShared options: {}.\n", sets.join(", "));
         }
     }
-    for (Shared { names, rows }, number) in shared.into_iter().zip(1..) {
-        let names = links(names.into_iter());
-        text += &format!("\n## Shared options {number}\n\nThese belong to {names}.\n");
-        text += &table(HEAD, &rows);
+    if !shared.is_empty() {
+        text += "\n## Shared options\n";
+    }
+    for set in &shared {
+        let heading = format!("\n### {}\n", set.heading());
+        assert!(!text.contains(&heading), "two sets of options would get one anchor: {heading}");
+        text += &format!("{heading}\nFor {}.\n", links(set.names.iter().copied()));
+        text += &table(HEAD, &set.rows);
     }
     text
 }
@@ -130,6 +149,11 @@ fn row(argument: &Arg) -> Row {
     [names.join(", "), default, meaning]
 }
 
+/// The first name of an option in code font, without its value.
+fn flag([names, ..]: &Row) -> String {
+    code(names.split(['`', ' ', '=', '[']).nth(1).expect("a name in code font"))
+}
+
 fn shared(sections: &[Section]) -> Vec<Shared<'_>> {
     let mut sets: Vec<Shared<'_>> = Vec::new();
     for row in sections.iter().flat_map(|section| &section.rows) {
@@ -141,7 +165,11 @@ fn shared(sections: &[Section]) -> Vec<Shared<'_>> {
             None => sets.push(Shared { names, rows: vec![row.clone()] }),
         }
     }
-    sets.retain(|set| set.names.len() > 1 && set.rows.len() >= SHARED_OPTIONS_MIN);
+    sets.retain(|set| match set.names.len() {
+        1 => false,
+        2 => set.rows.len() >= OPTIONS_OF_A_PAIR_MIN,
+        _ => true,
+    });
     sets
 }
 
