@@ -8,7 +8,7 @@ CI_LANES=(
     "0 client compare compat package h2spec hostile badinput corruption crash tuning"
     "0 cluster failover monitoring bench killed kine archive backup revert convert mixed"
     "0 slow tools admin tls load snapshot page tutorial"
-    "10 lint sim"
+    "10 sim lint"
 )
 # Suites with time bounds have priority, and those that only compute take the time that is left.
 # The suites that are in no lane measure latency or emulate machines, so they run afterwards, one at a time.

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Lints shell with shellcheck (except the scripts in lint-exempt.txt), Python with Ruff, JavaScript
-# with ESLint and Go with go vet, and checks the types of the status page's script with tsc. The full
-# tier adds the Java and Rust clients, tests/envtest, tests/kubestorage and tests/otlp, whose linters
-# need long downloads and builds.
+# Lints Rust with rustfmt and clippy, shell with shellcheck (except the scripts in lint-exempt.txt),
+# Python with Ruff, JavaScript with ESLint and Go with go vet, and checks the types of the status
+# page's script with tsc. The full tier adds the Java and Rust clients, tests/envtest,
+# tests/kubestorage and tests/otlp, whose linters need long downloads and builds.
 # It also checks that the manual has the sections that the tests run, and that the groups of
 # .ci/scheduled name only suites that exist.
 set -euo pipefail
@@ -54,6 +54,20 @@ if ! is_quick; then
     else
         not_checked "the Rust client; $MISSING"
     fi
+fi
+
+# Each release of Rust has new lints, so they are errors only in the one that the tree names.
+rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+if [[ $(rustc --version) != "rustc $rust."* ]]; then
+    not_checked "Rust, whose lints must be silent in $rust: rustup override set $rust"
+elif ! { cargo fmt --version && clippy-driver --version; } >/dev/null 2>&1; then
+    not_checked "Rust: rustup component add rustfmt clippy"
+else
+    cargo fmt --all --check
+    # The quick build compiles with clippy, and Cargo repeats the warnings of what is already built.
+    CARGO_BUILD_WARNINGS=deny test_cargo build --keep-going --bins --bench='*'
+    CARGO_BUILD_WARNINGS=deny test_cargo test --no-run --lib --bins --test='*'
+    echo "rustfmt and clippy: Rust"
 fi
 
 need go

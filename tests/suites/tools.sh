@@ -1,9 +1,8 @@
 #!/usr/bin/env bash
-# The unit tests and lints of the three tools and the test programs, and the examples in doc comments.
+# The unit tests of the three tools and the test programs, and the examples in doc comments.
 # In the quick tier, also that `./x run` and the tools' commands run the tested build.
 set -euo pipefail
 source tests/suites/cargo.sh
-check_lints build --bins --bench='*'
 run_cargo_tests --bins
 test_cargo test --doc
 
