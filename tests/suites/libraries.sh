@@ -33,7 +33,7 @@ run_scenario() {
         python-etcd3) command=("$VENV/bin/python" tests/clients/python/etcd3_scenario.py) ;;
         python-etcd3gw) command=("$VENV/bin/python" tests/clients/python/etcd3gw_scenario.py) certificate=gateway-client ;;
         node-etcd3) command=(node tests/clients/node/scenario.js) ;;
-        jetcd) command=(java tests/clients/java/Scenario.java) ;;
+        jetcd) command=(java tests/clients/java/scenario/Scenario.java) ;;
         etcd-client) command=("$CLIENTS/rust/target/debug/etcd-client-scenario") ;;
     esac
     SERVER_PORT=$((CLIENT_PORT + 2)) CA_FILE=$PKI/ca.crt CERT_FILE=$PKI/$certificate.crt KEY_FILE=$PKI/$certificate.key \

@@ -1,3 +1,5 @@
+package scenario;
+
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.etcd.jetcd.ByteSequence;
