@@ -14,15 +14,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use libmimalloc_sys::{mi_collect, mi_option_get, mi_option_set, mi_option_t};
+use mimalloc::sys::mi_option_purge_delay as PURGE_DELAY;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::limits::{
     PURGE_BUSY_DIVISOR, PURGE_INTERVAL, PURGE_INTERVAL_MIN, PURGE_KEEP_PAUSE, PURGE_KEEP_TIME,
 };
 
-/// `mi_option_purge_delay`, for which the crate has no constant.
-const PURGE_DELAY: mi_option_t = 15;
 /// The purge delay while freed memory is kept. It is so long that mimalloc never purges by itself
 /// before the purge thread does.
 const KEEPING_DELAY_MS: c_long = 2_000 * PURGE_KEEP_TIME.as_secs() as c_long;
@@ -44,12 +42,10 @@ pub fn purge_soon() {
 /// The thread cannot be spawned.
 pub fn purge_in_background(keep: impl Fn(bool) -> bool + Send + 'static) -> std::io::Result<()> {
     let purge = move || {
-        // `mi_collect` does nothing on a thread that has never allocated.
+        // `collect` does nothing on a thread that has never allocated.
         drop(std::hint::black_box(Box::new(0_u8)));
         THREAD.get_or_init(thread::current);
-        // SAFETY: reading an option has no precondition.
-        // JUSTIFICATION: the allocator's crate has no safe wrapper for it.
-        let usual_delay_ms = unsafe { mi_option_get(PURGE_DELAY) };
+        let usual_delay_ms = mimalloc::option_get(PURGE_DELAY);
         let started = Instant::now();
         loop {
             let (begin, cpu_before) = (Instant::now(), cpu_time());
@@ -60,15 +56,10 @@ pub fn purge_in_background(keep: impl Fn(bool) -> bool + Send + 'static) -> std:
             let is_requested = IS_REQUESTED.swap(false, Ordering::Relaxed);
             // If `MIMALLOC_PURGE_DELAY` says to purge at once or never, do not override it.
             let keeps = keep(pays && !is_requested && usual_delay_ms > 0);
-            // SAFETY: the option is one aligned word, which only this thread writes, and either
-            // value is valid for a thread that reads it meanwhile. Any thread may call `mi_collect`
-            // at any time; it touches only free memory.
-            // JUSTIFICATION: the allocator's crate has no safe wrappers for them.
-            unsafe {
-                mi_option_set(PURGE_DELAY, if keeps { KEEPING_DELAY_MS } else { usual_delay_ms });
-                if !keeps {
-                    mi_collect(true);
-                }
+            let delay_ms = if keeps { KEEPING_DELAY_MS } else { usual_delay_ms };
+            mimalloc::option_set(PURGE_DELAY, delay_ms);
+            if !keeps {
+                mimalloc::collect(true);
             }
         }
     };
