@@ -5,7 +5,7 @@ static_twin() { # static_twin SERVER FOLDER: prints where link-twice.sh has put 
     local log
     while IFS= read -r log; do
         if cmp -s "$1" "${log%.static.log}"; then echo "${log%.log}"; return; fi
-    done < <(find "$2/" -name 'ringbolt-*.static.log')
+    done < <(find "$2/" -name ringbolt.static.log)
 }
 
 find_static_server() { # sets STATIC_SERVER, or says why there is none and fails
