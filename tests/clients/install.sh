@@ -33,13 +33,13 @@ use_python() { # use_python NAME: sets VENV to an environment with the packages 
 install_node() { npm ci --ignore-scripts --no-audit --no-fund --loglevel=error; }
 
 use_node() {
-    has_needs node || return
+    has_needs node npm || return
     cached node install_node tests/clients/node/package{,-lock}.json
     export NODE_PATH=$CLIENTS/node/node_modules
 }
 
 use_page_tools() { # the status page's browser driver, linter and type checker
-    has_needs node || return
+    has_needs node npm || return
     cached page install_node tests/page/package{,-lock}.json
     export NODE_PATH=$CLIENTS/page/node_modules
 }
@@ -52,7 +52,7 @@ maven() { # its output is shown only on failure; --quiet would hide Checkstyle's
 install_java() { maven dependency:copy-dependencies -DoutputDirectory=jars; }
 
 use_java() {
-    has_needs javac mvn || return
+    has_needs java mvn || return
     cached java install_java tests/clients/java/pom.xml
     export CLASSPATH="$CLIENTS/java/jars/*"
 }

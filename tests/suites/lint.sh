@@ -9,8 +9,22 @@ set -euo pipefail
 source tests/suites/lib.sh
 source tests/clients/install.sh
 source tests/lib/manual.sh
-need shellcheck
 
+# Each release of Rust has new lints, so they are errors only in the one that the tree names.
+rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+if [[ $(rustc --version) != "rustc $rust."* ]]; then
+    not_checked "Rust, whose lints must be silent in $rust: rustup run --install $rust ./x test lint"
+elif ! { cargo fmt --version && clippy-driver --version; } >/dev/null 2>&1; then
+    not_checked "Rust: rustup component add rustfmt clippy"
+else
+    cargo fmt --all --check
+    # The quick build compiles with clippy, and Cargo repeats the warnings of what is already built.
+    CARGO_BUILD_WARNINGS=deny test_cargo build --keep-going --bins --bench='*'
+    CARGO_BUILD_WARNINGS=deny test_cargo test --no-run --lib --bins --test='*'
+    echo "rustfmt and clippy: Rust"
+fi
+
+need shellcheck
 check_manual_references
 .ci/scheduled >/dev/null
 
@@ -54,20 +68,6 @@ if ! is_quick; then
     else
         not_checked "the Rust client; $MISSING"
     fi
-fi
-
-# Each release of Rust has new lints, so they are errors only in the one that the tree names.
-rust=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-if [[ $(rustc --version) != "rustc $rust."* ]]; then
-    not_checked "Rust, whose lints must be silent in $rust: rustup override set $rust"
-elif ! { cargo fmt --version && clippy-driver --version; } >/dev/null 2>&1; then
-    not_checked "Rust: rustup component add rustfmt clippy"
-else
-    cargo fmt --all --check
-    # The quick build compiles with clippy, and Cargo repeats the warnings of what is already built.
-    CARGO_BUILD_WARNINGS=deny test_cargo build --keep-going --bins --bench='*'
-    CARGO_BUILD_WARNINGS=deny test_cargo test --no-run --lib --bins --test='*'
-    echo "rustfmt and clippy: Rust"
 fi
 
 need go

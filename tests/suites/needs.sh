@@ -2,7 +2,8 @@
 # What ./x and the suites need of the machine, and how it comes there. Sourced.
 
 # The name and the least version of each toolchain. Debian's are too old, so set-up cannot install them.
-declare -A TOOLCHAIN_OF=([go]="Go 1.27" [python3]="Python 3.15" [node]="Node.js 26" [javac]="Java 25" [mvn]="Maven 3.10")
+declare -A TOOLCHAIN_OF=([go]="Go 1.27" [python3]="Python 3.15" [node]="Node.js 26" [npm]="npm 11"
+    [java]="Java 25" [mvn]="Maven 3.10")
 export PEERS_DIR=${PEERS_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/ringbolt-peers}
 # Go neither fetches another toolchain by itself nor asks git about the checkout.
 export GOTOOLCHAIN=local GOFLAGS="${GOFLAGS-} -buildvcs=false"

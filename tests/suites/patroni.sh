@@ -65,6 +65,8 @@ prepare_nodes() {
         chmod o+x "$WORK"
         chown -hR postgres: "$NODES"
         AS_USER=(setpriv --reuid=postgres --regid=postgres --clear-groups)
+        "${AS_USER[@]}" "$NODES/venv/bin/python" --version >/dev/null ||
+            skip "the user postgres cannot run $(python_program); put a Python from outside root's home first in PATH"
     fi
 }
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Builds the real peers from the Go module registry into $PEERS_DIR/bin and keeps them there.
-#   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | benchmark | kubernetes | kube-apiserver | kwok | kine | actionlint | all
+#   peers.sh NAME...   etcd (etcd, etcdctl, etcdutl) | h2spec | kubernetes | kube-apiserver | kwok | kine | actionlint | all
 #                      etcd-3.4 | etcd-3.5 | etcd-3.6 | etcd-3.Y.Z: older releases, each in $PEERS_DIR/NAME
 #                      etcd-tools-amd64 | etcd-tools-arm64: the image's etcdctl and etcdutl, each in $PEERS_DIR/NAME
 #                      s3 (MinIO) | helm | kube (Kubernetes' released programs): from conda-forge, each in $PEERS_DIR/NAME
@@ -10,7 +10,6 @@
 set -euo pipefail
 
 ETCD_VERSION=v3.7.5
-BENCHMARK_VERSION=v3.6.8
 KUBERNETES_MINOR=37
 KUBERNETES_VERSION=1.$KUBERNETES_MINOR.2
 KWOK_VERSION=v0.8.0
@@ -109,13 +108,6 @@ actionlint() {
     go build -o "$DIR/bin/" github.com/rhysd/actionlint/cmd/actionlint
 }
 
-benchmark() {
-    have benchmark && return
-    enter benchmark
-    go get go.etcd.io/etcd/v3@$BENCHMARK_VERSION
-    go build -o "$DIR/bin/" go.etcd.io/etcd/v3/tools/benchmark
-}
-
 h2spec() {
     have h2spec && return
     enter h2spec
@@ -169,7 +161,7 @@ for name in "$@"; do
         etcd-tools-amd64 | etcd-tools-arm64) (etcd_tools "${name##*-}") ;;
         etcd-3.4) (debian_etcd) ;;
         etcd-3.5 | etcd-3.6 | etcd-3.*.*) (older_etcd "$name") ;;
-        etcd | h2spec | benchmark | kubernetes | kwok | kine | actionlint) ("$name") ;;
+        etcd | h2spec | kubernetes | kwok | kine | actionlint) ("$name") ;;
         kube-apiserver) (kubernetes "$name") ;;
         s3) from_conda s3 minio minio-server ;;
         kube) from_conda kube kube-apiserver "${KUBE_PACKAGES[@]}" ;;

@@ -41,7 +41,8 @@ setup() { # setup [check]: what a build needs; `check` installs nothing
     least=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
     version=$(cargo --version 2>/dev/null | cut -d' ' -f2) || true
     [ -n "$version" ] || die "cargo is missing: install Rust $least or newer with rustup, then run this again"
-    not_older "$least" "$version" || die "Rust is $version; $least or newer is needed: rustup update stable"
+    not_older "$least" "$version" ||
+        die "Rust is $version; $least or newer is needed: rustup update stable, and select it if rustup show names another"
 }
 
 need_go() { has_toolchain go || die "$MISSING"; } # the peers are built with it
@@ -62,6 +63,9 @@ setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whos
     elif [ -n "$missing" ]; then
         echo "some suites will be skipped; they need: sudo apt-get install $missing"
     fi
+    for name in go python3 node; do
+        has_toolchain $name || echo "some suites will be skipped; $MISSING"
+    done
     if command -v rustup >/dev/null && ! { cargo fmt --version && cargo clippy --version; } >/dev/null 2>&1; then
         rustup component add rustfmt clippy || true
     fi
