@@ -12,7 +12,7 @@ for folder in "${folders[@]}"; do
     [ ! -d "$folder" ] || find "$folder/" -mindepth 1 -maxdepth 1 ! -name 'protoc*' \
         -exec ln -s -t "$WORK/path" {} + 2>/dev/null || true
 done
-env -u PROTOC PATH="$WORK/path" CARGO_TARGET_DIR="$WORK/target" \
+env -u PROTOC MIMALLOC_DEFINES=MI_PAGE_LARGE_CACHE_OFFSET=0 PATH="$WORK/path" CARGO_TARGET_DIR="$WORK/target" \
     cargo install --verbose --locked --git "file://$PWD" --root "$WORK/root" ringbolt-server 2>"$WORK/cargo.log" ||
     fail "cargo install: $(tail -n 20 "$WORK/cargo.log")"
 grep -qE -- '--crate-name ringbolt .*opt-level=3 .*lto=fat' "$WORK/cargo.log" ||
