@@ -115,6 +115,8 @@ fn parse<T: FromArgMatches>(matches: &ArgMatches) -> T {
 }
 
 fn main() -> ExitCode {
+    // mimalloc has turned huge pages off, and the servers that we compare would inherit that.
+    let _best_effort = rustix::thread::disable_transparent_huge_pages(false);
     server::launcher::exec_if_launcher();
     let matches = match flags::matches(&command(), std::env::args_os().collect()) {
         Ok(matches) => matches,

@@ -15,8 +15,6 @@ use ringbolt_server::{dev, log, start};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-ringbolt_io::disable_huge_pages_at_load!();
-
 fn main() -> ExitCode {
     // `ringbolt dev` comes first: its command must get its arguments and signals unchanged.
     let code = dev::run(&Vec::from_iter(std::env::args_os())).unwrap_or_else(run);

@@ -127,6 +127,8 @@ check_replay() { # check_replay PRODUCT: each kind of write comes back as one re
     env --default-signal=INT "$BENCH" record --endpoints "$ENDPOINT" --duration 5m --to "$file" >"$WORK/record" 2>&1 &
     LOAD_PID=$!
     wait_for 30 "the listing" grep -q 'recording for' "$WORK/record"
+    [ "$(grep THP "/proc/$LOAD_PID/status")" = "$(grep THP /proc/self/status)" ] ||
+        fail "the benchmark has turned huge pages off, which the servers that it starts would inherit"
     before=$(revision)
     lease=$(ctl lease grant 600 | cut -d' ' -f2)
     {

@@ -20,7 +20,6 @@ use crate::limits::{
     FILE_TABLE_ENTRIES, OPEN_FILES_AGE_MAX, OPEN_FILES_CACHED_MIN, RESOLVE_RETRY_INTERVAL,
 };
 pub use crate::system::accounts::{group_id, user_id};
-pub use crate::system::huge_pages::disable_huge_pages;
 pub use crate::system::purge::{purge_in_background, purge_soon};
 pub use crate::system::record_lock::lock_records;
 use crate::time::WallTime;

@@ -52,8 +52,6 @@ mod top;
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-ringbolt_io::disable_huge_pages_at_load!();
-
 fn main() -> std::process::ExitCode {
     cli::run()
 }

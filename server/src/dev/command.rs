@@ -31,7 +31,7 @@ pub fn exec(words: &[OsString]) -> Option<ExitCode> {
         super::complain("the store has ended before the command could start");
         return Some(ExitCode::FAILURE);
     }
-    // This program turns huge pages off when it is loaded, and the command would inherit that.
+    // mimalloc turns huge pages off when it is loaded, and the command would inherit that.
     let _best_effort = rustix::thread::disable_transparent_huge_pages(false);
     let error = Command::new(program).args(arguments).exec();
     let (code, step) = match error.kind() {

@@ -52,6 +52,8 @@ impl Harness {
     /// An empty directory with `name` in its path.
     pub fn new(name: &str) -> Harness {
         static COUNT: AtomicU32 = AtomicU32::new(0);
+        // mimalloc has turned huge pages off in this process too, and a server would inherit that.
+        let _best_effort = rustix::thread::disable_transparent_huge_pages(false);
         let (pid, number) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let path = std::env::temp_dir().join(format!("ringbolt-{name}-{pid}-{number}"));
         fs::create_dir(&path).expect("a temporary directory");

@@ -7,7 +7,6 @@ mod file_systems;
 pub(crate) mod files;
 pub(crate) mod handles;
 pub(crate) mod helpers;
-pub(crate) mod huge_pages;
 pub(crate) mod inherited;
 pub(crate) mod open_file;
 pub(crate) mod pool;
