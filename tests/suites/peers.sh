@@ -13,6 +13,7 @@ ETCD_VERSION=v3.7.5
 KUBERNETES_MINOR=37
 KUBERNETES_VERSION=1.$KUBERNETES_MINOR.2
 KWOK_VERSION=v0.8.0
+# kine 0.18 serves a watch that starts at its compacted revision. `export kine` relies on a refusal there.
 KINE_VERSION=v0.17.5
 ACTIONLINT_VERSION=v1.7.12
 declare -A OLDER_ETCD=([etcd-3.5]=v3.5.37 [etcd-3.6]=v3.6.18)
@@ -95,7 +96,7 @@ debian_etcd() { # unpacked and not installed, which would start it as a service
 }
 
 kine() {
-    have kine && return
+    [[ $(go version -m "$DIR/bin/kine" 2>/dev/null) == *github.com/k3s-io/kine$'\t'$KINE_VERSION$'\t'* ]] && return
     enter kine
     go get github.com/k3s-io/kine@$KINE_VERSION
     go build -o "$DIR/bin/" github.com/k3s-io/kine
