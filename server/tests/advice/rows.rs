@@ -49,7 +49,7 @@ const CLUSTER: &[Row] = &[
         cause: "During a move from etcd, this member's keys differ from the others', or it has too \
                 little memory or disk space.",
         next: "See [differences](../manual/moving-from-etcd.md#if-members-differ) and \
-               [shortages](../manual/moving-from-etcd.md#if-the-member-runs-short).",
+               [shortages](../manual/moving-reference.md#if-the-member-runs-short).",
     },
     Row {
         words: &["cannot fetch cluster info"],
