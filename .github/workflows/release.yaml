@@ -1,5 +1,5 @@
 # Provides machines for `./x package`, and uploads its results. See "Making a release" in
-# docs/decisions/build-and-tooling.md for the variables and secrets.
+# docs/RELEASING.md for the variables and secrets.
 name: Release
 
 on:
