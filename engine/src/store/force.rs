@@ -1,4 +1,4 @@
-//! Decides when `--force-new-cluster` takes effect, and begins the new cluster's history.
+//! Gathers the facts about `--force-new-cluster`, and carries out the verdict of `plan`.
 //!
 //! The flag is meant for a cluster that has lost its quorum. On a member of a working cluster, it
 //! would split that cluster in two, so the member first asks its peers. One refusal is not enough,
@@ -27,17 +27,20 @@ use super::bootstrap::{ask, others};
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
 use super::marker::{self, COPY_FILE, DELAYED_FILE, FORCED_FILE, RECORDED_FILE};
 use super::member_file::{MemberFile, Phase};
+use super::next_file::NewCluster;
+use super::plan::{ForceFlag, ForceVerdict, judge_force};
 use super::repair::preview_loss;
-use super::set_aside;
 use super::storage::wal_config;
+use super::{copy, set_aside};
 use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_WARNING_INTERVAL};
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::{Claim, Network, Obstacle};
-use crate::state::{History, MemberChange, Origin, State};
+use crate::state::{History, Origin, State};
 use crate::types::{HistoryId, MemberId, RaftIndex, Term};
 
 /// A start that forces a new cluster, unless its log turns out to be behind a peer's.
 pub(super) struct Force {
+    flag: ForceFlag,
     is_copy: bool,
     /// The peers that have answered and share this member's history.
     peers: Vec<Info>,
@@ -54,28 +57,46 @@ pub(super) async fn decide(
     network: &Rc<Network>,
     file: Option<&MemberFile>,
 ) -> Result<Option<Force>, OpenError> {
-    let unopposed = || Force { is_copy: network.is_copy(), peers: Vec::new() };
-    if !config.cluster.force_new_cluster {
-        return Ok(None);
-    }
-    if config.cluster.bootstrap == Bootstrap::Follow {
-        return Ok((default_members(network) == 1).then(unopposed));
-    }
-    if is_leftover(io, config, file).await && !planted::is(Planted::ForceActsAgain) {
-        if let Some(file) = file.filter(|it| it.is_mixed() && it.phase != Phase::Joining) {
-            let cause = "an earlier start had the flag too";
-            return Err(refuse(io, config, file, cause).await);
+    let flag = read_flag(io, config, network, file).await;
+    match (judge_force(flag, file, false), file) {
+        (ForceVerdict::Unforced, _) => {}
+        (ForceVerdict::IgnoreBlank, _) => warn_of_blank(),
+        (ForceVerdict::IgnoreLeftover, _) => {
+            let advice = format!("remove the flag. To force a new cluster, {}", again(config));
+            tracing::warn!(
+                advice,
+                "--force-new-cluster is ignored, as an earlier start had it too"
+            );
         }
-        let advice = format!("remove the flag. To force a new cluster, {}", again(config));
-        tracing::warn!(advice, "--force-new-cluster is ignored, as an earlier start had it too");
-        return Ok(None);
+        (ForceVerdict::RefuseLeftover, Some(file)) => {
+            return Err(refuse(io, config, file, "an earlier start had the flag too").await);
+        }
+        (ForceVerdict::AskPeers, Some(file)) => {
+            return consult(io, config, network, file).await.map(Some);
+        }
+        (ForceVerdict::Force, _) => {
+            return Ok(Some(Force { flag, is_copy: network.is_copy(), peers: Vec::new() }));
+        }
+        (verdict, None) => unreachable!("{verdict:?} needs a member list"),
     }
-    let Some(file) = file.filter(|file| !file.is_alone()) else { return Ok(Some(unopposed())) };
-    if matches!(file.phase, Phase::Founding | Phase::Joining) {
-        ignore();
-        return Ok(None);
+    Ok(None)
+}
+
+async fn read_flag(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Network,
+    file: Option<&MemberFile>,
+) -> ForceFlag {
+    if !config.cluster.force_new_cluster {
+        ForceFlag::Absent
+    } else if config.cluster.bootstrap == Bootstrap::Follow {
+        ForceFlag::Inherited { is_forced: default_members(network) == 1 }
+    } else if is_leftover(io, config, file).await && !planted::is(Planted::ForceActsAgain) {
+        ForceFlag::Leftover
+    } else {
+        ForceFlag::Fresh
     }
-    consult(io, config, network, file).await.map(Some)
 }
 
 /// Asks the peers of the member in `file` whether it may be forced (FN2). A copy asks no peer,
@@ -83,14 +104,15 @@ pub(super) async fn decide(
 ///
 /// # Errors
 /// As `decide`.
-pub(super) async fn consult(
+async fn consult(
     io: &Io,
     config: &ReplicaConfig,
     network: &Rc<Network>,
     file: &MemberFile,
 ) -> Result<Force, OpenError> {
+    let flag = ForceFlag::Fresh;
     if network.is_copy() {
-        return Ok(Force { is_copy: true, peers: Vec::new() });
+        return Ok(Force { flag, is_copy: true, peers: Vec::new() });
     }
     let peers = async {
         let peers = ask_peers(io, config, network, file).await?;
@@ -100,7 +122,7 @@ pub(super) async fn consult(
         Ok::<_, String>(peers)
     };
     match peers.await {
-        Ok(peers) => Ok(Force { peers, is_copy: false }),
+        Ok(peers) => Ok(Force { flag, is_copy: false, peers }),
         Err(cause) => Err(refuse(io, config, file, &cause).await),
     }
 }
@@ -212,7 +234,7 @@ async fn is_unrecorded(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> bo
 }
 
 /// Logs that the flag has no effect on a member that has not got an entry from a leader yet.
-pub(super) fn ignore() {
+fn warn_of_blank() {
     tracing::warn!(
         "--force-new-cluster is ignored, as this member has no data yet; remove the flag"
     );
@@ -317,65 +339,97 @@ fn parent_id(file: &MemberFile) -> HistoryId {
 }
 
 impl Force {
-    /// Whether forcing changes anything, that is, whether there is a cluster to leave. Being a copy
-    /// counts only in `default`: the other keyspaces take over its new peer URL.
-    pub(super) fn changes(&self, config: &ReplicaConfig, file: &MemberFile) -> bool {
-        let is_default = config.cluster.bootstrap != Bootstrap::Follow;
-        let is_copy = is_default && self.is_copy;
-        is_copy || !file.is_alone() || file.phase == Phase::Barred || file.is_mixed()
+    /// Whether the flag still applies now that the WAL is open. If it does not, that is logged.
+    pub(super) fn holds(&self, file: &MemberFile, is_blank: bool) -> bool {
+        let is_ignored = judge_force(self.flag, Some(file), is_blank) == ForceVerdict::IgnoreBlank;
+        if is_ignored {
+            warn_of_blank();
+        }
+        !is_ignored
     }
 
-    /// Begins a new history in which the member in `file` is the only member. It must have applied
-    /// its whole log to `state`. The first leader commits the new history.
+    /// Asks the peers if only the replay has named them, because the file `members` was missing.
+    /// The result then replaces `self`.
     ///
     /// # Errors
-    /// A peer has committed more, or the member was removed.
-    pub(super) async fn begin_history(
+    /// As `decide`.
+    pub(super) async fn ask_late(
+        &self,
+        io: &Io,
+        config: &ReplicaConfig,
+        network: &Rc<Network>,
+        file: &MemberFile,
+        was_stored: bool,
+    ) -> Result<Option<Force>, OpenError> {
+        if was_stored || judge_force(self.flag, Some(file), false) != ForceVerdict::AskPeers {
+            return Ok(None);
+        }
+        copy::check(io, config, network, Some(file)).await;
+        consult(io, config, network, file).await.map(Some)
+    }
+
+    /// Chooses the new history of the member in `file`, which must have applied its whole log to
+    /// `state`. `None` if there is no cluster to leave.
+    ///
+    /// # Errors
+    /// A peer has committed more (FN2).
+    pub(super) async fn new_cluster(
         &self,
         io: &Io,
         config: &ReplicaConfig,
         state: &State,
-        file: &mut MemberFile,
+        file: &MemberFile,
         term: Term,
-    ) -> Result<(), OpenError> {
+    ) -> Result<Option<NewCluster>, OpenError> {
+        let is_default = self.flag == ForceFlag::Fresh;
+        assert!(is_default || self.flag == ForceFlag::Inherited { is_forced: true }, "FN1");
+        assert!(!self.is_copy || self.peers.is_empty(), "FN3");
+        // Being a copy counts only in `default`: the other keyspaces take over its new peer URL.
+        let has_cluster = !file.is_alone() || file.phase == Phase::Barred || file.is_mixed();
+        if !(has_cluster || (is_default && self.is_copy)) {
+            return Ok(None);
+        }
         let end = (state.applied_term(), state.applied());
         if let Some(peer) = self.peers.iter().find(|peer| is_ahead(peer, end)) {
             let id = peer.identity.member_id;
             let cause = format!("member {id} has committed more, so it is the one to force");
             return Err(refuse(io, config, file, &cause).await);
         }
-        let (own, old) = (file.identity.member_id, file.members.clone());
-        file.members = old.keeping_only(own).ok_or(OpenError::Removed)?;
-        file.origin = Origin::Force(parent_id(file));
-        if self.is_copy {
-            // FN3: a copy gets a random parent history and, if possible, its own peer URL.
-            // Otherwise the members of the original cluster would be told that they are removed,
-            // and members that join the copy would dial the original.
-            file.origin = Origin::Force(HistoryId(io.random_u64()));
-            let is_free = |url: &String| !old.iter().any(|member| member.peer_urls.contains(url));
-            let mut given = [&config.peer_urls, &config.cluster.listen_peer_urls].into_iter();
-            if let Some(urls) = given.find(|urls| !urls.is_empty() && urls.iter().all(is_free)) {
-                let update = MemberChange::Update { id: own, peer_urls: urls.clone() };
-                file.members.change(&update).expect("the only member can have any URL");
-                tracing::info!(
-                    "peer-urls" = urls.join(","),
-                    "this copy gets its own peer URL; to change it, run etcdctl member update here"
-                );
-            }
-        }
-        // Raise the version by the applied index, because the entry that ends the mixed mode makes
-        // its own index the version of the applied list.
-        file.members.version += if state.is_mixed() { state.applied().0 } else { 0 };
-        file.history = Some(History::new(io.random_u64(), file.origin, term));
-        tracing::warn!("member-id" = %own, "forcing a new cluster: all other members are removed");
-        warn_of_set_aside(io, config).await;
-        Ok(())
+        // FN3: a copy gets a random parent history and, if possible, its own peer URL. Otherwise
+        // the members of the original cluster would be told that they are removed, and members that
+        // join the copy would dial the original.
+        let (parent, peer_urls) = match self.is_copy {
+            true => (HistoryId(io.random_u64()), unused_peer_urls(config, file)),
+            false => (parent_id(file), None),
+        };
+        let history = History::new(io.random_u64(), Origin::Force(parent), term);
+        Ok(Some(NewCluster { history, peer_urls }))
     }
 }
 
-/// Warns if files were set aside: a member that is forced in the middle of a repair may have less
-/// data than its damaged files hold.
-async fn warn_of_set_aside(io: &Io, config: &ReplicaConfig) {
+/// The advertised peer URLs, or else the bound ones, if no member in `file` has one of them.
+fn unused_peer_urls(config: &ReplicaConfig, file: &MemberFile) -> Option<Vec<String>> {
+    let is_free = |url: &String| !file.members.iter().any(|member| member.peer_urls.contains(url));
+    let mut given = [&config.peer_urls, &config.cluster.listen_peer_urls].into_iter();
+    given.find(|urls| !urls.is_empty() && urls.iter().all(is_free)).cloned()
+}
+
+/// Logs that the member in `file` is forced into `cluster`.
+pub(super) async fn announce(
+    io: &Io,
+    config: &ReplicaConfig,
+    file: &MemberFile,
+    cluster: &NewCluster,
+) {
+    if let Some(urls) = &cluster.peer_urls {
+        tracing::info!(
+            "peer-urls" = urls.join(","),
+            "this copy gets its own peer URL; to change it, run etcdctl member update here"
+        );
+    }
+    let own = file.identity.member_id;
+    tracing::warn!("member-id" = %own, "forcing a new cluster: all other members are removed");
+    // A member that is forced in the middle of a repair may have less data than its damaged files.
     if set_aside::bytes(io, config).await.is_ok_and(|bytes| bytes > 0) {
         let directory = config.directory.display();
         tracing::warn!(%directory, "the folders set-aside-N may hold writes that this store lacks");

@@ -19,7 +19,8 @@
 //! ```
 //!
 //! The *phase* tells the next start what to do, so that a founding or a repair continues after a
-//! crash. `startup` changes the phase before the replica runs, and `MemberRecord` afterwards.
+//! crash. `startup` and `next_file` change the phase before the replica runs, and `MemberRecord`
+//! afterwards.
 //!
 //! ```text
 //! Founding ─┐                      ┌──── bar ───► Barred ── force ──► Member
@@ -282,6 +283,37 @@ impl Phase {
         let unproven = SettingAside(Replacement::default());
         let phases = [Member, Founding, Joining, unproven, TermLost, Rejoining, Barred];
         phases.into_iter().find(|phase| phase.code() == code)
+    }
+}
+
+/// Files of member 1, for the tests of a start's decisions.
+#[cfg(test)]
+pub(super) mod examples {
+    use super::*;
+    use crate::state::Member;
+
+    fn listing(phase: Phase, others: &[(u64, bool)]) -> MemberFile {
+        let member = |&(id, is_learner)| Member { is_learner, ..Member::new(MemberId(id), vec![]) };
+        let mut members = Members::of([(1, false)].iter().chain(others).map(member));
+        members.version = others.len() as u64;
+        let identity = Identity { cluster_id: ClusterId(7), member_id: MemberId(1) };
+        MemberFile { phase, identity, members, ..MemberFile::default() }
+    }
+
+    pub(crate) fn alone(phase: Phase) -> MemberFile {
+        listing(phase, &[])
+    }
+
+    pub(crate) fn with_learner(phase: Phase) -> MemberFile {
+        listing(phase, &[(2, true)])
+    }
+
+    pub(crate) fn among_voters(phase: Phase) -> MemberFile {
+        listing(phase, &[(2, false), (3, false)])
+    }
+
+    pub(crate) fn mixed(file: MemberFile) -> MemberFile {
+        MemberFile { mixed: MixedRecord { is_on: true, ..file.mixed }, ..file }
     }
 }
 

@@ -11,6 +11,7 @@
 //! | `storage`, `checkpoint_files` | the WAL and the checkpoints, in the terms of Raft |
 //! | `bootstrap`, `follow` | which member of which cluster a keyspace without data is |
 //! | `copy`, `marker` | whether the directory is a copy; what a start tells later ones |
+//! | `plan`, `next_file` | the decisions of a start, before and after the replay, without I/O |
 //! | `startup`, `preload`, `replay` | opening the files, and applying the committed entries |
 //! | `force`, `set_aside` | `--force-new-cluster`; the files that a member gives up |
 //! | `offline`, `repair` | writing, reading and repairing a stopped store |
@@ -62,7 +63,9 @@ pub(crate) mod member_file;
 pub(crate) mod member_record;
 pub(crate) mod memory_limit;
 pub(crate) mod mixed;
+mod next_file;
 mod offline;
+mod plan;
 mod preload;
 mod repair;
 pub(crate) mod replay;

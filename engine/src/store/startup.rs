@@ -1,10 +1,17 @@
 //! Rebuilds a keyspace in memory from its files, before Raft runs.
 //!
 //! [`restore`] opens or creates the WAL, loads the checkpoint, and replays the entries that are
-//! known to be committed. It also decides what happens if the files are damaged. A member of a
-//! cluster waits until its peers are known to have everything, sets its files aside, and starts
-//! empty, so that it catches up from the leader. A sole voter refuses to start, and so does a
-//! member of a mixed cluster.
+//! known to be committed. This module gathers the facts and acts, while two pure modules decide:
+//!
+//! ```text
+//! the files ─► plan ─► the step ─► the replay ─► next_file ─► the file `members`
+//!               ▲                      │ damage
+//!               └────── repair ◄───────┘
+//! ```
+//!
+//! If the files are damaged, a member of a cluster waits until its peers are known to have
+//! everything, sets its files aside, and starts empty, so that it catches up from the leader. A
+//! sole voter refuses to start, and so does a member of a mixed cluster.
 
 use std::convert::identity as unchanged;
 use std::io::ErrorKind;
@@ -16,19 +23,22 @@ use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, is_media_error};
 
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
+use super::force::{self, Force};
 use super::member_file::{MEMBER_FILE, MemberFile, Phase};
 use super::memory_limit::MemoryLimit;
+use super::next_file::{self, Replayed};
+use super::plan::{self, Facts, Step};
 use super::preload::{self, Preloaded};
 use super::replay::{self, replay};
-use super::{bootstrap, checkpoint_files, copy, force, mixed, set_aside, storage};
+use super::{bootstrap, checkpoint_files, copy, mixed, set_aside, storage};
 use crate::advice;
 use crate::checkpoint::{self, LoadError};
 use crate::corruption::Corruption;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
 use crate::peer::Network;
 use crate::peer::frame::Refusal;
-use crate::state::{Command, Members, Origin, RemovalStatus, State, StateConfig};
-use crate::types::{RaftIndex, Revision, Term};
+use crate::state::{Command, Members, RemovalStatus, State, StateConfig};
+use crate::types::{RaftIndex, Term};
 use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Run, Wal};
 
 /// A keyspace as it was found on disk.
@@ -54,13 +64,10 @@ pub(crate) async fn restore(
     let mut file = MemberFile::load(io, &config.directory).await;
     force::await_default(io, config, network, file.as_ref()).await;
     let mut create = None;
-    if file.is_none() && !Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)? {
-        refuse_unreadable_member_file(io, config).await?;
-        let planned = bootstrap::plan(io, config, network).await?;
-        if planned.is_mixed() {
-            mixed::check_flags(config, network, &planned)?;
-        }
+    if file.is_none() && next_step(io, config, None, false).await? == Step::Bootstrap {
+        let planned = find_cluster(io, config, network).await?;
         create = Some(planned.identity);
+        // A sole founder has no file until its first entry has put it into the member list.
         if !planned.members.is_empty() {
             save(io, config, &planned).await?;
             file = Some(planned);
@@ -73,7 +80,7 @@ pub(crate) async fn restore(
         mixed::check_flags(config, network, file)?;
         mixed::remove_spool(io, &config.directory).await;
     }
-    let mut is_repaired = false;
+    let mut has_repaired = false;
     loop {
         if let Some(file) = &mut file {
             create = prepare(io, config, file, is_forced).await?;
@@ -86,13 +93,43 @@ pub(crate) async fn restore(
             }
             Err(failure) => failure,
         };
-        let can_repair = is_damage(&error) && !is_repaired && !is_forced;
-        let Some(file) = file.as_mut().filter(|file| can_repair && !file.is_sole_voter()) else {
-            return Err(error);
-        };
-        begin_repair(io, config, network, file, error, wal).await?;
-        is_repaired = true;
+        match &mut file {
+            Some(file) if is_damage(&error) && plan::may_repair(file, is_forced, has_repaired) => {
+                begin_repair(io, config, network, file, error, wal).await?;
+            }
+            _ => return Err(error),
+        }
+        has_repaired = true;
     }
+}
+
+/// Gathers the facts on which the next step depends, and returns that step.
+async fn next_step(
+    io: &Io,
+    config: &ReplicaConfig,
+    file: Option<&MemberFile>,
+    is_forced: bool,
+) -> Result<Step, OpenError> {
+    // A pending step must not depend on the WAL's directory, which may be unreadable.
+    if let Some(step) = file.and_then(|file| plan::pending(file, is_forced)) {
+        return Ok(step);
+    }
+    let has_wal = Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)?;
+    Ok(plan::decide(Facts { file, has_wal, is_memory: config.mode == Mode::Memory, is_forced }))
+}
+
+/// Finds out which member of which cluster a keyspace without data is.
+async fn find_cluster(
+    io: &Io,
+    config: &ReplicaConfig,
+    network: &Rc<Network>,
+) -> Result<MemberFile, OpenError> {
+    refuse_unreadable_member_file(io, config).await?;
+    let planned = bootstrap::plan(io, config, network).await?;
+    if planned.is_mixed() {
+        mixed::check_flags(config, network, &planned)?;
+    }
+    Ok(planned)
 }
 
 /// Waits until the peers can replace the files that have `error`, and records that they will.
@@ -131,51 +168,48 @@ async fn begin_repair(
     save(io, config, file).await
 }
 
-/// What a start knows before it opens the WAL.
+/// What a start has decided before it opens the WAL.
 #[derive(Clone, Copy)]
 struct Opening<'a> {
     stored: Option<&'a MemberFile>,
     /// The identity of the WAL to create.
     create: Option<Identity>,
-    force: Option<&'a force::Force>,
+    force: Option<&'a Force>,
     network: &'a Rc<Network>,
 }
 
-/// Does what the phase of `file` asks for. Returns the identity if there is a WAL to create.
+/// Takes the steps that come before opening the WAL. Returns the identity if there is a WAL to
+/// create.
 async fn prepare(
     io: &Io,
     config: &ReplicaConfig,
     file: &mut MemberFile,
     is_forced: bool,
 ) -> Result<Option<Identity>, OpenError> {
-    match file.phase {
-        Phase::Barred if !is_forced => {
-            return Err(OpenError::Bootstrap(advice::counted_elsewhere(None)));
-        }
-        // With `--force-new-cluster`, the operator has chosen this member's data, so it is not set
-        // aside.
-        Phase::SettingAside(replacement) if !is_forced => {
-            let folder = set_aside::move_files(io, config, file, replacement).await?;
-            if let Some(name) = folder.filter(|_| planted::is(Planted::DivergedMemberDeletes)) {
-                let _ = set_aside::delete(io, config, &name).await;
+    loop {
+        match next_step(io, config, Some(file), is_forced).await? {
+            Step::Open => return Ok(None),
+            Step::Create(identity) => return Ok(Some(identity)),
+            Step::SetAside(replacement) => {
+                let folder = set_aside::move_files(io, config, file, replacement).await?;
+                if let Some(name) = folder.filter(|_| planted::is(Planted::DivergedMemberDeletes)) {
+                    let _ = set_aside::delete(io, config, &name).await;
+                }
+                file.set_aside();
+                save(io, config, file).await?;
             }
-            file.set_aside();
-            save(io, config, file).await?;
+            Step::RefuseBarred => {
+                return Err(OpenError::Bootstrap(advice::counted_elsewhere(None)));
+            }
+            // The WAL can be rebuilt from its segments, so report it as corrupt.
+            Step::RefuseLostWal => {
+                let manifest = config.wal_path().join(wal::MANIFEST_FILE);
+                let missing = Corruption::new(&manifest, 0, "a manifest", "no file");
+                return Err(OpenError::Wal(missing.into()));
+            }
+            Step::Bootstrap => unreachable!("the file {MEMBER_FILE} names the cluster"),
         }
-        _ => {}
     }
-    let is_new = matches!(file.phase, Phase::Founding | Phase::Joining | Phase::Rejoining);
-    let exists = Wal::exists(io, config.wal_path()).await.map_err(OpenError::Wal)?;
-    if !exists && !is_new && file.is_alone() {
-        // Memory mode has no data to lose, so its WAL is created anew. Any other WAL can be rebuilt
-        // from its segments, so report it as corrupt.
-        let manifest = config.wal_path().join(wal::MANIFEST_FILE);
-        return match config.mode {
-            Mode::Memory => Ok(Some(file.identity)),
-            _ => Err(OpenError::Wal(Corruption::new(&manifest, 0, "a manifest", "no file").into())),
-        };
-    }
-    Ok((is_new && !exists).then_some(file.identity))
 }
 
 /// Fails if the file `members` exists but could not be read. It is called when nothing else has
@@ -236,11 +270,10 @@ async fn open_and_replay(
             history = Some(seed(&wal, &mut state, &mut recovered, &file.members).await?);
         }
         let started = io.now();
-        let force = force.filter(|_| !ignores_force(config, &recovered, &file));
+        let force = force.filter(|force| force.holds(&file, is_blank(&recovered)));
         let is_forced = force.is_some();
         replay::prepare(&mut state, config);
         replay_committed(io, &wal, is_forced, &mut state, &mut recovered, &mut file).await?;
-        settle_mixed(config, &state, stored.is_some(), &mut file);
         state.mvcc.set_sharing(config.shares_values);
         let is_slow_replay = replay_time + io.now().since(started) > REPLAY_TIME_MAX;
         remove_compacted(io, &mut state).await;
@@ -251,40 +284,46 @@ async fn open_and_replay(
         if file.members.is_empty() {
             refuse_unreadable_member_file(io, config).await?;
         }
-        settle_history(&state, &recovered, &mut file)?;
-        let mut late = None;
-        // Without the file `members`, the peers are known only after the replay, so
-        // `--force-new-cluster` can consult them only now.
-        let is_default = config.cluster.bootstrap != Bootstrap::Follow;
-        if is_forced && is_default && stored.is_none() && !file.is_alone() {
-            copy::check(io, config, network, Some(&file)).await;
-            late = Some(force::consult(io, config, network, &file).await?);
+        let log = replayed(&state, &recovered, stored.is_some());
+        let file = next_file::recall(file, &log, config.cluster.max_learners)?;
+        let mut forced = None;
+        if let Some(force) = force {
+            let late = force.ask_late(io, config, network, &file, log.has_file).await?;
+            let (force, term) = (late.as_ref().unwrap_or(force), recovered.hard_state.term);
+            forced = force.new_cluster(io, config, &state, &file, term).await?;
         }
-        if let Some(force) = late.as_ref().or(force)
-            && force.changes(config, &file)
-        {
-            force.begin_history(io, config, &state, &mut file, recovered.hard_state.term).await?;
-        }
-        if !file.log_format().may_repair_itself() {
+        if forced.is_none() && !file.log_format().may_repair_itself() {
             mixed::check_intact(&file, &recovered)?;
         }
-        settle(&recovered, &mut file)?;
-        // A member that has always been alone must be able to start on a full disk, so it leaves
-        // saving the file to the running replica.
+        let file = next_file::settle(file, &log, forced.as_ref())?;
+        if let Some(cluster) = &forced {
+            force::announce(io, config, &file, cluster).await;
+        }
         let mut saved = stored.cloned();
-        let has_had_peers = stored.is_some() && file.members.version > 0;
-        let is_urgent = !file.is_alone() || has_had_peers || is_forced;
-        if is_urgent && stored != Some(&file) {
+        if next_file::is_urgent(&file, &log, is_forced) && stored != Some(&file) {
             save(io, config, &file).await?;
             saved = Some(file.clone());
         }
-        Ok((state, history, saved, is_slow_replay))
+        Ok((state, history, file, saved, is_slow_replay))
     };
     match restored.await {
-        Ok((state, history, saved, is_slow_replay)) => {
+        Ok((state, history, file, saved, is_slow_replay)) => {
             Ok(Restored { wal, recovered, state, history, file, saved, is_slow_replay })
         }
         Err(error) => Err((error, Some(wal))),
+    }
+}
+
+/// Gathers the facts on which the next file `members` depends.
+fn replayed(state: &State, recovered: &Recovered, has_file: bool) -> Replayed {
+    Replayed {
+        has_file,
+        is_blank: is_blank(recovered),
+        has_lost_term: recovered.previous_mode == Mode::Memory && recovered.may_have_lost(),
+        is_mixed: state.is_mixed(),
+        applied: state.applied(),
+        revision: state.mvcc.revision(),
+        history: state.history,
     }
 }
 
@@ -340,92 +379,6 @@ fn is_blank(recovered: &Recovered) -> bool {
     let has_led = recovered.log.runs().any(|run| run.term > Term(1));
     !has_led && recovered.checkpoint.is_none() && !recovered.may_have_lost()
 }
-
-/// Whether `--force-new-cluster` is ignored, which is then logged. A member of the default keyspace
-/// that has never had data has nothing to force a cluster from.
-fn ignores_force(config: &ReplicaConfig, recovered: &Recovered, file: &MemberFile) -> bool {
-    let is_default = config.cluster.bootstrap != Bootstrap::Follow;
-    let is_ignored = is_default && !file.is_alone() && is_blank(recovered);
-    if is_ignored {
-        force::ignore();
-    }
-    is_ignored
-}
-
-/// Updates the mixed mode in `file` from the replayed `state`. If the file was missing, assumes
-/// that etcd has been a member.
-fn settle_mixed(config: &ReplicaConfig, state: &State, is_stored: bool, file: &mut MemberFile) {
-    if !is_stored && state.is_mixed() {
-        (file.mixed.is_on, file.mixed.has_met_etcd) = (true, true);
-        file.origin = Origin::Conversion(Term(0));
-    }
-    file.mixed.is_on &= state.is_mixed() || state.applied() == RaftIndex(0);
-    if file.mixed.is_on {
-        file.mixed.set_max_learners(config.cluster.max_learners);
-    }
-}
-
-/// Updates the history id and the origin in `file` from the replayed `state`. Fails if the two
-/// belong to different stores.
-fn settle_history(
-    state: &State,
-    recovered: &Recovered,
-    file: &mut MemberFile,
-) -> Result<(), OpenError> {
-    match (file.history, state.history) {
-        (None, Some(_)) => file.history = state.history,
-        // After `--force-new-cluster` the ids may differ, because the log still has those of the
-        // earlier histories.
-        (Some(own), Some(applied)) if own != applied && !matches!(own.origin, Origin::Force(_)) => {
-            return Err(OpenError::Config(format!(
-                "the file {MEMBER_FILE} is of history {own}, and the WAL of {applied}; the \
-                 directory mixes the files of two stores; restore all of them from one copy"
-            )));
-        }
-        _ => {}
-    }
-    // A sole founder has no file yet, and one of an earlier release has recorded no origin.
-    let is_founder = file.is_alone() || state.applied() == RaftIndex(1);
-    if is_founder
-        && !file.mixed.is_on
-        && is_blank(recovered)
-        && state.mvcc.revision() == Revision::FIRST
-    {
-        file.origin = Origin::Founding;
-    }
-    Ok(())
-}
-
-/// Checks that the member list includes this member, and decides the phase in which the replica
-/// starts.
-fn settle(recovered: &Recovered, file: &mut MemberFile) -> Result<(), OpenError> {
-    let own = file.identity.member_id;
-    if !file.members.is_empty() && file.members.get(own).is_none() && !file.members.is_removed(own)
-    {
-        return Err(OpenError::Config(format!(
-            "the stored member list does not include this member, {own}; the directory mixes the \
-             files of two members; restore all of them from one copy"
-        )));
-    }
-    let has_lost_term = recovered.previous_mode == Mode::Memory && recovered.may_have_lost();
-    file.phase = match file.phase {
-        Phase::Rejoining | Phase::TermLost => Phase::TermLost,
-        _ if has_lost_term => Phase::TermLost,
-        _ => Phase::Member,
-    };
-    if file.is_sole_voter() {
-        // A sole voter recovers by committing a revision fence itself. No peer can tell it its lost
-        // term, so skip far ahead: a learner must never see the same term twice.
-        file.term +=
-            if file.phase == Phase::TermLost && file.members.version > 0 { TERM_JUMP } else { 0 };
-        file.phase = Phase::Member;
-    }
-    Ok(())
-}
-
-/// How far a sole voter advances its term after losing it: more terms than it can start between two
-/// writes of the file `members`.
-const TERM_JUMP: u64 = 1024;
 
 /// Removes compacted history while the store is near its quota. Replayed history counts against the
 /// quota until it is removed, so the first write could otherwise raise a NOSPACE alarm, which only
