@@ -66,7 +66,7 @@ key_of() { # key_of FLAG: prints KEY or SECTION/KEY, or nothing if a member with
         cert-allowed-* | client-cert-allowed-*) echo "$side-transport-security/${name#*cert-}" ;;
         socket-reuse-*) echo "socket-options/${name#socket-}" ;;
         discovery-srv*) echo "$1" ;;
-        discovery* | version | unsupported-arch | notify-without-quorum) ;;
+        discovery* | version | unsupported-arch | notify-without-quorum | exit-status-on-damage) ;;
         *) echo "$1" ;;
     esac
 }

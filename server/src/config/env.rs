@@ -18,6 +18,8 @@ const ETCD: &str = "ETCD";
 const RINGBOLT: &str = "RINGBOLT";
 /// Set by a systemd unit. It has no flag, so that it also holds beside a configuration file.
 pub const NOTIFY_WITHOUT_QUORUM: &str = "RINGBOLT_NOTIFY_WITHOUT_QUORUM";
+/// Likewise: the exit status of a start that is refused because the stored data is damaged.
+pub const EXIT_STATUS_ON_DAMAGE: &str = "RINGBOLT_EXIT_STATUS_ON_DAMAGE";
 
 /// An error in the environment variables.
 #[derive(Debug, PartialEq, Eq)]
@@ -72,9 +74,8 @@ pub fn apply(
     }
     used.extend(apply_removed(settings, environment, notices));
     for (key, text) in environment {
-        let is_special =
-            ["ETCD_VERSION", NOTIFY_WITHOUT_QUORUM, INTERACTIVE].contains(&key.as_str());
-        if text.is_empty() || used.contains(key) || is_special {
+        let special = ["ETCD_VERSION", NOTIFY_WITHOUT_QUORUM, EXIT_STATUS_ON_DAMAGE, INTERACTIVE];
+        if text.is_empty() || used.contains(key) || special.contains(&key.as_str()) {
             continue;
         }
         if key.starts_with("ETCD_") || key.starts_with("RINGBOLT_") {

@@ -3,15 +3,20 @@
 //!
 //! etcd ends most failed starts with the message "discovery failed", whether or not it uses
 //! discovery. Here those words are in the field `etcd-msg`, for scripts that search the log.
+//!
+//! The exit status is 1, as in etcd, unless a supervisor asks for another after proven damage.
 
 use std::io::{self, ErrorKind};
+use std::num::NonZeroU8;
 use std::path::Path;
+use std::process::ExitCode;
 
 pub use ringbolt_connect::file::quoted;
 use ringbolt_engine::replica::{OpenError, ReplicaConfig};
 use ringbolt_engine::{advice, checkpoint, wal};
 use ringbolt_io::error_text;
 
+use crate::config::env::EXIT_STATUS_ON_DAMAGE;
 use crate::config::notice::Fields;
 
 /// The step of startup in which the server refuses to start. `docs/reference/refusals.md` shows the
@@ -64,13 +69,13 @@ impl Kind {
     /// A refusal of this kind.
     #[must_use]
     pub fn refuse(self, cause: String, next: impl Into<String>) -> Refusal {
-        Refusal { kind: self, cause, next: Some(next.into()) }
+        Refusal { kind: self, cause, next: Some(next.into()), is_damage: false }
     }
 
     /// A refusal by a check whose `error` already ends with the next step.
     #[must_use]
     pub fn failed(self, error: String) -> Refusal {
-        Refusal { kind: self, cause: error, next: None }
+        Refusal { kind: self, cause: error, next: None, is_damage: false }
     }
 }
 
@@ -81,6 +86,17 @@ pub struct Refusal {
     pub kind: Kind,
     cause: String,
     next: Option<String>,
+    is_damage: bool,
+}
+
+impl Refusal {
+    /// Declares that the stored files themselves are unusable, so that a supervisor should not
+    /// repeat the start. The operator will move the data away next, and a repeated start would then
+    /// found an empty store. Do not use this if a late mount, address or peer could be the cause.
+    #[must_use]
+    pub fn for_damage(self) -> Refusal {
+        Refusal { is_damage: true, ..self }
+    }
 }
 
 impl From<Refusal> for String {
@@ -108,6 +124,15 @@ impl From<Refusal> for FatalError {
 }
 
 impl FatalError {
+    /// The exit status of the process.
+    #[must_use]
+    pub fn exit_code(&self) -> ExitCode {
+        let is_damage = matches!(self, FatalError::Refused(refusal) if refusal.is_damage);
+        let wanted = std::env::var(EXIT_STATUS_ON_DAMAGE).ok().filter(|_| is_damage);
+        let status = wanted.and_then(|text| text.parse::<NonZeroU8>().ok());
+        status.map_or(ExitCode::FAILURE, |status| status.get().into())
+    }
+
     /// The message and the fields of the log line.
     #[must_use]
     pub fn line(self, data_dir: &Path) -> (&'static str, Fields) {
@@ -219,7 +244,22 @@ pub fn keyspace(name: &str, config: &ReplicaConfig, error: &OpenError) -> Refusa
         OpenError::Bootstrap(_) => Kind::Bootstrap,
         _ => Kind::OpenKeyspace,
     };
-    Refusal { kind, cause: format!("keyspace {name}: {cause}"), next }
+    let cause = format!("keyspace {name}: {cause}");
+    Refusal { kind, cause, next, is_damage: is_damage(error) }
+}
+
+/// Whether `error` comes from what the files contain, and so would recur at every start.
+fn is_damage(error: &OpenError) -> bool {
+    use wal::OpenError as Wal;
+    match error {
+        OpenError::Wal(error) => matches!(
+            error,
+            Wal::Corrupt(_) | Wal::Unrecoverable(_) | Wal::Version { .. } | Wal::TooManySegments(_)
+        ),
+        OpenError::Checkpoint(error) => !matches!(error, checkpoint::LoadError::Io { .. }),
+        OpenError::Entry { .. } | OpenError::StaleWal { .. } => true,
+        _ => false,
+    }
 }
 
 /// The command that tells what a repair of the keyspace in `directory` would lose.

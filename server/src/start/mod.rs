@@ -154,10 +154,11 @@ pub fn run(
             ExitCode::SUCCESS
         }
         Err(error) => {
+            let code = error.exit_code();
             let (message, mut fields) = error.line(&config.data_dir);
             fields.extend(startup_log::unspent_force(&config));
             log::fatal(message, fields);
-            ExitCode::FAILURE
+            code
         }
     }
 }

@@ -4,3 +4,4 @@
 mod copies;
 mod force;
 mod refusals;
+mod supervisor;
