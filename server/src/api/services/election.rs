@@ -22,8 +22,8 @@ use super::{Keyspace, decode_request, role, until_client_gone};
 use crate::codec::grpc::{Code, Status};
 use crate::rpc::{Call, Responder};
 
-/// `Election/Campaign`. As in etcd, it succeeds even if the key was deleted during the wait; the
-/// client learns that from its lease or from `Proclaim`.
+/// `Election/Campaign`. Unlike etcd's, it fails if the key was deleted during the wait, because the
+/// next candidate then leads.
 pub(super) async fn campaign(
     store: &Store,
     call: &Call,
@@ -41,7 +41,9 @@ pub(super) async fn campaign(
         return Err(status);
     }
     if !waiter.is_first {
-        waiter.wait(call).await?;
+        if !waiter.wait(call).await?.has_key {
+            return Err(Status::new(Code::Unknown, "election: session is expired"));
+        }
         leader.rev = waiter.own.create_revision;
     }
     Ok(CampaignResponse { header: waiter.header, leader: Some(leader) })

@@ -8,9 +8,11 @@ use ringbolt_engine::replica::{Mode, Replica, ReplicaConfig};
 use ringbolt_engine::state::Limits;
 use ringbolt_io::ClientAddress;
 use ringbolt_io::sim::{SimConfig, World};
-use ringbolt_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, RangeResponse};
+use ringbolt_proto::etcdserverpb::{
+    CompactionRequest, LeaseGrantRequest, LeaseRevokeRequest, RangeResponse,
+};
 use ringbolt_proto::method::Name;
-use ringbolt_proto::v3electionpb::LeaderRequest;
+use ringbolt_proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 
 use super::*;
@@ -191,6 +193,24 @@ fn a_key_that_is_queued_again_loses_its_place() {
         assert!(client.waits(&mut overtaken).await);
         client.unlock(3).await;
         granted(&mut overtaken).await;
+    });
+}
+
+/// The candidate behind the one whose lease has ended gets its turn at the same moment.
+#[test]
+fn a_candidate_whose_lease_has_ended_is_not_told_that_it_leads() {
+    run(async |client| {
+        let [_leader] = client.queue([1]).await;
+        let [mut expired, mut next] = [2, 3].map(|lease| {
+            let request = CampaignRequest { name: "n".into(), lease, value: Bytes::new() };
+            client.0.open(Name::ElectionCampaign, Some(request.encode_to_vec().into())).1
+        });
+        assert_eq!(client.queued().await, [1, 2, 3]);
+        client.call(Name::LeaseRevoke, LeaseRevokeRequest { id: 2 }).await;
+        client.unlock(1).await;
+        let failure = Status::new(Code::Unknown, "election: session is expired");
+        assert_eq!(expired.next().await, Some(Err(failure)));
+        assert!(matches!(next.next().await, Some(Ok(_))));
     });
 }
 
