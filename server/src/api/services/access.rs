@@ -4,7 +4,7 @@
 //! |---|---|
 //! | the method | by [`check_method`] before any handler runs, and again after a read barrier |
 //! | the keys of a read | by its handler, after its last wait |
-//! | a new watch | at once, and again if the auth store changes while this member catches up |
+//! | a watch | at once, and before its next event whenever the auth store has changed |
 //! | a write | before it is proposed, so that a stranger cannot fill the log; decided at apply |
 //!
 //! This member's state may lag behind a change that another member has acknowledged. Invariants:

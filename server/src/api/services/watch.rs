@@ -11,7 +11,7 @@ mod watchers;
 
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -171,7 +171,6 @@ enum Wake {
     Tick,
     /// A progress notification that the client waits for may have become possible.
     Progress,
-    CaughtUp,
     Gone,
 }
 
@@ -202,7 +201,6 @@ impl WatchStream {
                 Wake::Dirty => self.deliver().await?,
                 Wake::Tick => self.tick().await?,
                 Wake::Progress => {}
-                Wake::CaughtUp => self.check_again().await?,
             }
             if let Some(revision) = self.progress_requested
                 && !self.dirty.has_dirty()
@@ -235,10 +233,6 @@ impl WatchStream {
         if !self.dirty.has_dirty() || self.responder.is_closed() {
             return None;
         }
-        // A no-op waker is enough here, because `wait` polls again with the task's waker.
-        if self.recheck.poll_caught_up(&mut Context::from_waker(Waker::noop())).is_ready() {
-            return Some(Wake::CaughtUp);
-        }
         if self.keyspace.io.now() >= self.tick_at {
             return Some(Wake::Tick);
         }
@@ -254,7 +248,7 @@ impl WatchStream {
         let is_outstanding = self.progress_requested.is_some() || self.watchers.is_cache_waiting();
         let mut retry =
             is_outstanding.then(|| self.keyspace.io.sleep(WATCH_PROGRESS_RETRY_INTERVAL));
-        let (dirty, recheck) = (&self.dirty, &mut self.recheck);
+        let dirty = &self.dirty;
         std::future::poll_fn(|context| {
             let is_registered = self.responder.is_awaited_by(context.waker());
             // The task's first poll uses a different waker than the later ones. So the timer and
@@ -269,9 +263,6 @@ impl WatchStream {
                 if self.responder.poll_closed(context).is_ready() {
                     return Poll::Ready(Wake::Gone);
                 }
-            }
-            if recheck.poll_caught_up(context).is_ready() {
-                return Poll::Ready(Wake::CaughtUp);
             }
             if dirty.has_dirty() {
                 return Poll::Ready(Wake::Dirty);
@@ -320,6 +311,10 @@ impl WatchStream {
         if let Some(user) = authorized.as_ref().ok().and_then(Principal::name) {
             self.watchers.holding.set_user(user);
         }
+        // Older watchers may still be due for a check, which then covers the new one too.
+        if let Some(caller) = authorized.as_ref().ok().filter(|_| self.watchers.is_empty()) {
+            self.recheck = Recheck::allowed(&self.keyspace, caller);
+        }
         let range = match (authorized, create.start_revision) {
             // etcd rejects a negative revision first.
             (Err(denial), 0..) => Err(denial.to_string()),
@@ -352,11 +347,10 @@ impl WatchStream {
             return self.send_compacted(id, compacted).await;
         }
         self.watchers.create(id, spec, start, options);
-        self.recheck.begin(&self.keyspace);
         self.send(&created).await
     }
 
-    /// Checks the permission to read the range. As in etcd, later changes do not end the watcher.
+    /// Checks the permission to read the range.
     async fn authorize(&self, create: &WatchCreateRequest) -> Result<Principal, Status> {
         let rule = |state: &State, caller: &Principal| {
             state.authorize_read(caller, first_key(create), &create.range_end)
@@ -462,7 +456,7 @@ impl WatchStream {
     async fn deliver(&mut self) -> Result<(), SendError> {
         // Wait for capacity first: events pulled earlier would be held without being charged.
         let is_wide = self.wait_for_capacity().await?;
-        if self.recheck.is_outstanding() {
+        if self.recheck.is_due(&self.keyspace) {
             self.check_again().await?;
         }
         if !self.keyspace.replica.state().is_loaded() {

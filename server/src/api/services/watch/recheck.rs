@@ -1,16 +1,13 @@
-//! Checks the permissions of a stream's new watchers again, if the auth store changes while this
-//! member catches up with the leader.
+//! Checks the permissions of a stream's watchers again after each change of users or roles, before
+//! their next event.
 //!
-//! A watcher is authorized against this member's state, which may lack an acknowledged `auth
-//! enable` or revocation. Waiting for a read barrier first would cost each watcher a round trip,
-//! and a member without a leader could not create watchers at all. So the barrier runs concurrently
-//! with the stream. Until it ends, any change of the auth store has the watchers checked again
-//! before the next event is sent.
+//! A watch outlives the token with which it was opened, as in etcd. So the stream remembers its
+//! user, and presents its credentials again only if that user no longer suffices.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::sync::Arc;
 
-use ringbolt_engine::auth::Principal;
+use bytes::Bytes;
+use ringbolt_engine::auth::{AuthStore, Principal};
 use ringbolt_engine::mvcc::End;
 use ringbolt_engine::state::State;
 
@@ -19,74 +16,70 @@ use crate::api::services::Keyspace;
 use crate::api::services::access::{self, Credentials};
 use crate::codec::grpc::{Code, Status};
 
-/// The wait of one stream for this member to catch up.
+/// What has allowed the watchers of one stream.
 #[derive(Default)]
 pub(super) struct Recheck {
-    /// The version of the auth store that authorized the watchers; `None` if no check is
-    /// outstanding.
-    allowed_by: Option<AuthVersion>,
-    barrier: Option<Pin<Box<dyn Future<Output = ()>>>>,
+    version: AuthVersion,
+    /// The user's name and password hash. The hash tells a user from a later one of the same name,
+    /// and lets a new password shut out whoever had the old one.
+    user: Option<(Arc<str>, Option<Bytes>)>,
 }
 
 /// The auth revision, and whether auth is enabled: enabling it does not advance the revision.
 type AuthVersion = (u64, bool);
 
-fn auth_version(keyspace: &Keyspace) -> AuthVersion {
-    let store = &keyspace.replica.state().auth;
-    (store.revision(), store.is_enabled())
+fn version_of(auth: &AuthStore) -> AuthVersion {
+    (auth.revision(), auth.is_enabled())
 }
 
 impl Recheck {
-    /// Notes that the present state has allowed a watcher.
-    pub(super) fn begin(&mut self, keyspace: &Keyspace) {
-        if keyspace.replica.can_read_locally() {
-            return;
-        }
-        self.allowed_by.get_or_insert_with(|| auth_version(keyspace));
-        let (io, replica) = (keyspace.io.clone(), keyspace.replica.clone());
-        // A barrier begins when it is first polled, so a burst of watchers shares one.
-        self.barrier = Some(Box::pin(async move {
-            while !replica.has_leader() || replica.read_barrier().await.is_err() {
-                io.sleep(replica.config().election_timeout()).await;
-            }
-        }));
+    /// Notes that the present state allows `caller` all watchers of the stream.
+    pub(super) fn allowed(keyspace: &Keyspace, caller: &Principal) -> Recheck {
+        let auth = &keyspace.replica.state().auth;
+        let with_hash =
+            |name: &Arc<str>| Some((name.clone(), auth.user(name)?.password_hash().cloned()));
+        Recheck { version: version_of(auth), user: caller.name().and_then(with_hash) }
     }
 
-    /// Ready once, when this member has caught up. Call [`Recheck::run`] then.
-    pub(super) fn poll_caught_up(&mut self, context: &mut Context<'_>) -> Poll<()> {
-        let Some(barrier) = &mut self.barrier else { return Poll::Pending };
-        barrier.as_mut().poll(context).map(|()| self.barrier = None)
-    }
-
-    /// Whether [`Recheck::run`] has anything to do.
+    /// Whether the auth store has changed, so that [`Recheck::run`] must precede the next event.
     #[inline]
-    pub(super) fn is_outstanding(&self) -> bool {
-        self.allowed_by.is_some()
+    pub(super) fn is_due(&self, keyspace: &Keyspace) -> bool {
+        self.version != version_of(&keyspace.replica.state().auth)
     }
 
-    /// Checks all watchers if the auth store has changed. The error ends the stream, with the code
-    /// on which clients create their watchers again and so learn which of them are denied.
+    /// Checks all watchers. The error ends the stream, with the code on which clients log in and
+    /// create their watchers again, and so learn which of them are denied.
     pub(super) async fn run(
         &mut self,
         keyspace: &Keyspace,
         credentials: Credentials<'_>,
         watchers: &Watchers,
     ) -> Result<(), Status> {
-        if self.allowed_by.is_some_and(|version| version != auth_version(keyspace)) {
-            let rule = |state: &State, caller: &Principal| {
-                watchers.try_for_each_range(|range| {
-                    let end: &[u8] = match &range.end {
-                        End::Single => &[],
-                        End::Before(end) => end,
-                        End::Unbounded => &[0],
-                    };
-                    state.authorize_read(caller, &range.start, end)
-                })
-            };
-            let checked = access::check_current(keyspace, credentials, rule).await;
-            checked.map_err(|denial| Status { code: Code::Unavailable, ..denial })?;
-        }
-        self.allowed_by = self.barrier.is_some().then(|| auth_version(keyspace));
+        let rule = |state: &State, caller: &Principal| {
+            watchers.try_for_each_range(|range| {
+                let end: &[u8] = match &range.end {
+                    End::Single => &[],
+                    End::Before(end) => end,
+                    End::Unbounded => &[0],
+                };
+                state.authorize_read(caller, &range.start, end)
+            })
+        };
+        let known = self.unchanged_user(&keyspace.replica.state().auth);
+        let caller = match known.filter(|user| rule(&keyspace.replica.state(), user).is_ok()) {
+            Some(user) => user,
+            None => access::check_current(keyspace, credentials, rule)
+                .await
+                .map_err(|denial| Status { code: Code::Unavailable, ..denial })?,
+        };
+        *self = Recheck::allowed(keyspace, &caller);
         Ok(())
+    }
+
+    /// The stream's user, if it still exists and has the same password.
+    fn unchanged_user(&self, auth: &AuthStore) -> Option<Principal> {
+        let (name, hash) = self.user.as_ref()?;
+        let is_same = auth.user(name)?.password_hash() == hash.as_ref();
+        is_same.then(|| Principal::user(name.clone(), auth.revision()))
     }
 }
