@@ -29,6 +29,7 @@ pub enum Reason {
     NoSpace,
     CannotCreateFile,
     DirectoryGone,
+    FallenOut,
     LeaseNotFound,
     LeaseExists,
     LeaseTtlTooLarge,
@@ -93,6 +94,7 @@ impl From<Reason> for Error {
             | Reason::ProposalDropped
             | Reason::KeyspaceBehind
             | Reason::DirectoryGone
+            | Reason::FallenOut
             | Reason::MemoryBudget => Error::Retry(reason),
             Reason::Stopped => Error::Stop,
             _ => Error::Refuse(reason),

@@ -26,6 +26,7 @@ mod process;
 mod sockets;
 mod spans;
 mod stages;
+mod streams;
 mod support;
 mod survivors;
 mod terminal;

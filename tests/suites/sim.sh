@@ -16,6 +16,8 @@ $sim --members 3 --seeds 10..20 --span-s 15 --pace dense
 $sim --members 5 --seeds 1..3 --span-s 10 --pace dense --twice
 $sim --members 3 --seeds 1..3 --span-s 8 --pace dense --mode safe \
     --cluster-faults hung-disk,full-disk,all-slow,all-full,large-entry
+$sim --members 3 --seeds 1..4 --span-s 3 --pace dense --mode safe --cluster-faults hung-disk,full-disk \
+    --reaches fallen-out
 # A follower in memory mode gets a snapshot in place of the large entry that it has forwarded.
 $sim --members 3 --seed 18 --span-s 2 --pace dense --mode memory --cluster-faults large-entry \
     --reaches large-entries-skipped

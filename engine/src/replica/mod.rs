@@ -394,7 +394,8 @@ impl Replica {
     /// Source: etcd's linearizable reads; Raft thesis 6.4.
     ///
     /// # Errors
-    /// `Retry(Timeout)` without a leader, `Retry(TooManyRequests)` if too many reads wait, `Stop`.
+    /// `Retry(Timeout)` without a leader, `Retry(TooManyRequests)` if too many reads wait, the
+    /// reason of [`Replica::fallen_out`], `Stop`.
     pub async fn read_barrier(&self) -> Result<(), Error> {
         self.lifecycle.check()?;
         if self.can_read_locally() {
@@ -424,7 +425,10 @@ impl Replica {
     /// Requests a read index, and returns a future that waits for it. The request is made at once,
     /// even before the future is polled.
     fn wait_for_index(&self, wait: Wait) -> impl Future<Output = Result<(), Error>> + use<> {
-        let receipt = self.reads.borrow_mut().register(self.io.now(), wait);
+        let receipt = match self.fallen_out() {
+            None => self.reads.borrow_mut().register(self.io.now(), wait),
+            Some(reason) => Err(reason.into()),
+        };
         self.signals.turn.notify();
         async { receipt?.await.unwrap_or(Err(Error::Stop)) }
     }

@@ -42,6 +42,14 @@ const CANNOT_CREATE_FILE: &str =
     "ringbolt: this member cannot create files in its data directory; its log has the cause";
 const DIRECTORY_GONE: &str = "ringbolt: this member's data directory was deleted or moved; use \
     another member, and see this member's log before you stop it";
+const FALLEN_OUT: &str =
+    "ringbolt: this member has stopped applying the cluster's writes; use another member";
+
+/// Whether `status` sends the client to another member, because this one has fallen out.
+#[must_use]
+pub fn is_fallen_out(status: &Status) -> bool {
+    [FALLEN_OUT, DIRECTORY_GONE].contains(&&*status.message)
+}
 
 fn code_and_text(reason: Reason) -> (Code, &'static str) {
     use Code as C;
@@ -66,6 +74,8 @@ fn code_and_text(reason: Reason) -> (Code, &'static str) {
         Reason::NoSpace => (C::ResourceExhausted, "etcdserver: mvcc: database space exceeded"),
         Reason::CannotCreateFile => (C::Unavailable, CANNOT_CREATE_FILE),
         Reason::DirectoryGone => (C::Unavailable, DIRECTORY_GONE),
+        // With the text `etcdserver: no leader`, etcd's client would not resume its watches.
+        Reason::FallenOut => (C::Unavailable, FALLEN_OUT),
         Reason::LeaseNotFound => (C::NotFound, "etcdserver: requested lease not found"),
         Reason::LeaseExists => (C::FailedPrecondition, "etcdserver: lease already exists"),
         Reason::LeaseTtlTooLarge => (C::OutOfRange, "etcdserver: too large lease TTL"),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::episodes::{FULL_LEADERS, LARGE_ENTRIES_SKIPPED, MINORITY_EPISODES};
+use super::fallout::FALLEN_OUT;
 use super::options::FAULTS;
 use super::{bare_quorum, gate, mixed, modes};
 use crate::sim::auth::coverage::{self as auth, AuthCoverage};
@@ -30,7 +31,8 @@ pub type Group = (&'static str, Vec<&'static str>);
 /// The coverage counters that a batch of cluster runs is expected to raise.
 #[must_use]
 pub fn groups() -> Vec<Group> {
-    let episodes = MINORITY_EPISODES.iter().map(|(_, name)| *name).chain([FULL_LEADERS]);
+    let episodes =
+        MINORITY_EPISODES.iter().map(|(_, name)| *name).chain([FULL_LEADERS, FALLEN_OUT]);
     vec![
         ("faults", FAULTS.map(|(_, name)| name).to_vec()),
         ("reached", [&SITUATIONS[..], &gate::SITUATIONS].concat()),

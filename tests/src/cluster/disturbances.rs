@@ -96,6 +96,11 @@ impl Disturbances {
         self.remedies.iter().any(|(_, it)| *it == remedy)
     }
 
+    /// Whether the network and the clocks are sound.
+    pub(crate) fn affect_only_disks(&self) -> bool {
+        self.remedies.iter().all(|(_, it)| matches!(it, Remedy::MendDisk(_)))
+    }
+
     /// The times at which the faults end.
     pub(crate) fn ends(&self) -> impl Iterator<Item = Duration> {
         self.remedies.iter().map(|(at, _)| *at)

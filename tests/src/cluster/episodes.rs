@@ -36,8 +36,8 @@ const EPISODES_MAX: u32 = 3;
 /// The time for late writes and slow operations of earlier faults to end, and for the effects of an
 /// episode's own fault to show after it has ended.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// How long a minority of the members has its fault.
-const SICK_TIME: Duration = Duration::from_secs(10);
+/// How long a minority of the members has its fault. A stuck member must fall out within this time.
+const SICK_TIME: Duration = Duration::from_secs(14);
 /// The span of a fault that lasts until its episode heals it.
 pub(super) const UNTIL_HEALED: Duration = Duration::from_secs(3600);
 /// The size of the values that are put to fill a disk, and the time within which it must be full.

@@ -24,6 +24,7 @@
 //! - in `bare_quorum`, that the leader and one weak follower serve current reads promptly,
 //! - in `episodes`, that writes and lease renewals go on within a time limit while members have bad
 //!   disks, links or clocks,
+//! - in `fallout`, that a member falls out if it is stuck behind its leader, and only then,
 //! - in `modes`, what members of different fsync modes may lose together,
 //! - in `mixed`, where some members act as etcd, that nothing is sent that would harm etcd, and
 //!   that the move from etcd finishes.
@@ -33,6 +34,7 @@ mod clients;
 pub mod coverage;
 pub(crate) mod disturbances;
 mod episodes;
+mod fallout;
 pub(crate) mod faults;
 mod gate;
 mod history;

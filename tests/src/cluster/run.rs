@@ -12,6 +12,7 @@ use super::clients::{self, WATCHERS_PER_MEMBER};
 use super::coverage::Coverage;
 use super::disturbances::{Disturbances, Remedy};
 use super::episodes::Episodes;
+use super::fallout::{self, Progress};
 use super::gate;
 use super::history::ObservedChanges;
 use super::log;
@@ -72,6 +73,7 @@ pub(super) struct Node {
     pub(super) is_removed: bool,
     /// The process has learnt of its removal, and is not started again.
     has_left: bool,
+    pub(super) progress: Progress,
 }
 
 pub(super) struct Run {
@@ -97,6 +99,8 @@ pub(super) struct Run {
     pub(super) finished_at: Option<Duration>,
     /// Since when all members have been able to flush, and the revision at that time.
     flushing: Option<(Duration, i64)>,
+    /// The highest commit index that any member has had.
+    pub(super) commit_max: u64,
     crashes: u64,
 }
 
@@ -148,6 +152,7 @@ impl Run {
             has_formed: false,
             finished_at: None,
             flushing: None,
+            commit_max: 0,
             crashes: 0,
         };
         let members = run.shared.settings.members;
@@ -231,6 +236,7 @@ impl Run {
             led_last: false,
             is_removed: false,
             has_left: false,
+            progress: Progress::default(),
         });
     }
 
@@ -350,6 +356,7 @@ impl Run {
         }
         self.continue_replacement();
         self.check_recoveries()?;
+        fallout::check(self)?;
         self.track_durability()
     }
 

@@ -15,7 +15,7 @@ use crate::limits::{
     PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
 };
 use crate::peer::frame::{Frame, Refusal, Room, Status};
-use crate::peer::{Event, LinkEnd, Standing, await_loss};
+use crate::peer::{Event, LinkEnd, Network, Standing, await_loss};
 use crate::replica::disk_space::wal_bytes;
 use crate::replica::lessor::Question;
 use crate::replica::proposals::Source;
@@ -171,6 +171,9 @@ impl Replica {
             network.send(from, &Frame::Members(self.members().clone()));
         }
         let Status { report, applied, .. } = status;
+        if from.0 == self.view.get().leader {
+            self.cluster.fallout.note_leader(applied.0);
+        }
         let is_current = status.members_version == version && self.members().get(from).is_some();
         let saved_version = (!status.is_list_unsaved).then_some(status.members_version);
         // Track a peer in a mixed cluster even if its member list is outdated. It gets the list
@@ -299,23 +302,20 @@ impl Replica {
             if core.node.loss() == Loss::Everything
                 || (core.node.is_recovering() && !self.has_leader())
             {
-                self.warn_of_missing_voters();
+                warn_of_missing_voters(
+                    network,
+                    &self.list_voters(|id| network.active_since(id).is_none()),
+                );
             }
             self.warn_without_leader();
         }
+        let is_serving = self.lifecycle.check().is_ok();
+        self.cluster.tick_fallout(&self.config, self.view.get(), &self.state(), is_serving);
+        if let Some(reason) = self.fallen_out() {
+            self.reads.borrow_mut().fail_all(&reason.into());
+        }
         self.tick_mixed();
         self.tick_history(&core);
-    }
-
-    fn warn_of_missing_voters(&self) {
-        let missing = self.list_voters(|id| self.cluster.network.active_since(id).is_none());
-        if !missing.is_empty() && self.cluster.network.should_warn("missing voters") {
-            tracing::warn!(
-                missing,
-                "this member may have lost data, and waits for all other voters; start them, or \
-                 give them up with: etcdctl member remove (without a quorum: --force-new-cluster)"
-            );
-        }
     }
 
     /// Sends Raft's messages.
@@ -357,6 +357,16 @@ impl Replica {
             (local.is_blank, local.is_intact) = (is_blank(core), !view.is_recovering);
             (local.has_met_etcd, local.in_doubt) = (self.has_met_etcd(), core.node.last_in_doubt());
         }
+    }
+}
+
+fn warn_of_missing_voters(network: &Network, missing: &str) {
+    if !missing.is_empty() && network.should_warn("missing voters") {
+        tracing::warn!(
+            missing,
+            "this member may have lost data, and waits for all other voters; start them, or give \
+             them up with: etcdctl member remove (without a quorum: --force-new-cluster)"
+        );
     }
 }
 

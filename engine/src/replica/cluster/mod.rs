@@ -9,6 +9,7 @@
 //! | `health` | when a leader with a hung or full disk hands over, and to whom | `disks` |
 //! | `latency` | which followers may not commit ahead of the leader | `disks` |
 //! | `intake` | whether a follower has the memory for more entries | `inbox` |
+//! | `fallout` | whether a follower is stuck behind its leader | this file |
 //! | `clocks` | whether a peer's wall clock has drifted | this file |
 //! | `hashes` | which member is corrupt | `inbox` |
 //! | `keyspaces`, `follow` | how all keyspaces keep the same members | `notes` |
@@ -33,6 +34,7 @@ mod claims;
 mod clocks;
 mod disks;
 mod duties;
+mod fallout;
 mod follow;
 mod forward;
 mod hashes;
@@ -54,14 +56,18 @@ mod snapshot;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use ringbolt_io::local::{Notify, Promise};
 use ringbolt_io::{Io, MonoTime, WallTime};
 
-use super::Replica;
+use super::turn::View;
+use super::{Replica, ReplicaConfig};
+use crate::error::Reason;
 use crate::limits::PEER_STATUS_INTERVAL;
 use crate::peer::frame::Status;
 use crate::peer::{Network, PeerStatus};
+use crate::state::State;
 use crate::store::member_record::MemberRecord;
 use crate::types::MemberId;
 
@@ -82,6 +88,7 @@ pub(super) struct Cluster {
     pub(super) histories: RefCell<Histories>,
     pub(super) health: health::Health,
     pub(super) intake: intake::Intake,
+    fallout: fallout::Fallout,
     pub(super) mixed: mixed::Mixed,
     /// The size of the files that are set aside.
     pub(super) set_aside_bytes: Cell<u64>,
@@ -144,6 +151,7 @@ impl Cluster {
             histories: RefCell::new(histories),
             health: health::Health::default(),
             intake: intake::Intake::default(),
+            fallout: fallout::Fallout::default(),
             mixed: mixed::Mixed::default(),
             set_aside_bytes: Cell::new(0),
             peers: RefCell::default(),
@@ -191,6 +199,40 @@ impl Cluster {
         );
     }
 
+    #[inline]
+    fn has_fallen_out(&self, view: &Cell<View>) -> bool {
+        self.fallout.is_out(|| view.get().applied) && self.follows(view.get())
+    }
+
+    /// FO1: whether another member leads. A member that has given up on etcd's snapshot ignores the
+    /// heartbeats, and so knows no leader, although there is one.
+    fn follows(&self, view: View) -> bool {
+        !view.is_leader && (view.leader != 0 || self.mixed.refuses_snapshots())
+    }
+
+    /// Lets `fallout` judge the last tick, and logs a change.
+    fn tick_fallout(&self, config: &ReplicaConfig, view: View, state: &State, is_serving: bool) {
+        let (keyspace, applied) = (&config.cluster.keyspace, view.applied);
+        let change = self.fallout.tick(fallout::Facts {
+            applied,
+            is_applying: state.is_applying(),
+            has_given_up: is_serving && self.mixed.refuses_snapshots(),
+            interval: if self.follows(view) { config.heartbeat_interval } else { Duration::ZERO },
+            // After this time, a linearizable read has timed out anyway.
+            patience: config.request_timeout(),
+        });
+        match change {
+            Some(true) => tracing::warn!(
+                keyspace,
+                applied,
+                "this member has stopped applying the cluster's writes, and sends its watchers and \
+                 readers to the other members; find the cause with: ringbolt-admin status"
+            ),
+            Some(false) => tracing::info!(keyspace, applied, "this member applies writes again"),
+            None => {}
+        }
+    }
+
     /// How many committed entries a peer has not applied, according to its latest status.
     ///
     /// Under load, a status is out of date long before the next one arrives. So a recent status is
@@ -232,6 +274,17 @@ impl Replica {
             ..self.cluster.network.status(id)
         };
         self.peer_ids().into_iter().map(status).collect()
+    }
+
+    /// Why this member's clients should move to another one, if they should: it has stopped its
+    /// store, or it is stuck behind its leader. Linearizable reads then fail at once.
+    #[inline]
+    #[must_use]
+    pub fn fallen_out(&self) -> Option<Reason> {
+        if self.lifecycle.is_gone() {
+            return Some(Reason::DirectoryGone);
+        }
+        self.cluster.has_fallen_out(&self.view).then_some(Reason::FallenOut)
     }
 
     fn peer_ids(&self) -> Vec<MemberId> {

@@ -8,6 +8,7 @@ mod copies;
 mod durable;
 mod export;
 mod failover;
+mod fallout;
 mod forged;
 mod full_disk;
 mod fullness;

@@ -16,7 +16,7 @@ use crate::types::LeaseId;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Makes every operation of the member's disk take `latency`, or the usual time for `None`.
-fn slow_down(cluster: &mut Cluster, member: usize, latency: Option<Duration>) {
+pub(super) fn slow_down(cluster: &mut Cluster, member: usize, latency: Option<Duration>) {
     let micros = u64::try_from(latency.unwrap_or_default().as_micros()).expect("small");
     cluster.world.disk_faults(MachineId(member), |faults| {
         faults.slow_ppm = if latency.is_some() { 1_000_000 } else { 0 };
@@ -25,13 +25,13 @@ fn slow_down(cluster: &mut Cluster, member: usize, latency: Option<Duration>) {
 }
 
 /// Leaves the member's disk `bytes` of free space.
-fn leave_free(cluster: &mut Cluster, member: usize, bytes: u64) {
+pub(super) fn leave_free(cluster: &mut Cluster, member: usize, bytes: u64) {
     let capacity = cluster.world.used_bytes(MachineId(member)) + bytes;
     cluster.world.disk_faults(MachineId(member), |faults| faults.capacity_bytes = Some(capacity));
 }
 
 /// Puts new keys through `member` until one is refused, or `count` are written.
-fn fill(cluster: &mut Cluster, member: usize, count: usize) -> usize {
+pub(super) fn fill(cluster: &mut Cluster, member: usize, count: usize) -> usize {
     let text = "v".repeat(8000);
     let mut is_written = |at: &usize| match cluster.propose(member, put(&format!("k{at}"), &text)) {
         Ok(_) => true,
@@ -57,7 +57,7 @@ fn overflow(cluster: &mut Cluster, member: usize) {
 }
 
 /// Deletes and compacts the keys of `fill` and `overflow`.
-fn clean(cluster: &mut Cluster, member: usize) {
+pub(super) fn clean(cluster: &mut Cluster, member: usize) {
     let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
     cluster.propose(member, Command::DeleteRange(all)).expect("deleted");
     let revision = cluster.replica(member).status().revision;

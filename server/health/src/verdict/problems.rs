@@ -18,7 +18,7 @@ struct Problem {
     next_step: &'static str,
 }
 
-const PROBLEMS: [Problem; 10] = [
+const PROBLEMS: [Problem; 11] = [
     Problem {
         reason: "log_failed",
         severity: Severity::Problem,
@@ -59,6 +59,15 @@ const PROBLEMS: [Problem; 10] = [
         state: "memory full",
         cause: "has filled its memory limit.",
         next_step: "Delete keys and compact, or give it more memory.",
+    },
+    Problem {
+        reason: "fallen_out",
+        severity: Severity::Problem,
+        check: "apply",
+        state: "fallen out",
+        cause: "has stopped applying writes, and sends its watchers and readers to the others.",
+        next_step: "Check its disk, its memory and its link to the leader. It serves again by \
+            itself once it applies writes.",
     },
     Problem {
         reason: "installing_snapshot",

@@ -3,6 +3,7 @@
 //! `/health` and `/readyz` try a read, which takes a whole request timeout to fail. A scrape must
 //! not wait, so these reasons come only from what the member already knows.
 
+use ringbolt_engine::Reason;
 use ringbolt_engine::peer::PeerStatus;
 use ringbolt_engine::replica::{Replica, Resource, Status};
 
@@ -32,6 +33,7 @@ pub(super) fn write(
         ("nospace_alarm", alarms.no_space()),
         ("disk_full", status.is_disk_full),
         ("memory_full", is_memory_full),
+        ("fallen_out", replica.fallen_out() == Some(Reason::FallenOut)),
         ("installing_snapshot", peers.iter().any(|peer| peer.is_receiving_snapshot)),
     ];
     let warnings = [

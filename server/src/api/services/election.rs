@@ -87,7 +87,7 @@ pub(super) async fn leader(
 /// `Election/Observe`: sends the leader's key, and again whenever its value or the leader changes.
 pub(super) async fn observe(keyspace: Rc<Keyspace>, mut call: Call) {
     let store = Store::new(keyspace, &call);
-    let _registration = role::end_without_leader(&store.keyspace, &call);
+    let _registration = role::monitor_stream(&store.keyspace, &call);
     let request: LeaderRequest = match decode_request(&mut call) {
         Ok(request) => request,
         Err(status) => return call.responder.finish(status),

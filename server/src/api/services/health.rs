@@ -30,7 +30,7 @@ pub(super) async fn check(mut call: Call) {
 
 /// `Health/Watch`: sends the current status, then stays open until the call closes.
 pub(super) async fn watch(keyspace: Rc<Keyspace>, mut call: Call) {
-    let _registration = role::end_without_leader(&keyspace, &call);
+    let _registration = role::monitor_stream(&keyspace, &call);
     let status = match decode_request::<HealthCheckRequest>(&mut call) {
         Ok(request) if request.service.is_empty() => ServingStatus::Serving,
         Ok(_) => ServingStatus::ServiceUnknown,

@@ -219,7 +219,7 @@ pub(super) async fn read_range(
 
 /// `KV/RangeStream`
 pub(super) async fn range_stream(keyspace: Rc<Keyspace>, mut call: Call) {
-    let _registration = role::end_without_leader(&keyspace, &call);
+    let _registration = role::monitor_stream(&keyspace, &call);
     let opened = async {
         let range: RangeRequest = decode_request(&mut call)?;
         keyspace.activity.meter_read(&mut call, &range);

@@ -57,7 +57,7 @@ enum Wake {
 /// `Lease/LeaseKeepAlive`: one response for each request, in order, until the client half-closes.
 /// A request does not wait for the renewals before it.
 pub(super) async fn keep_alive(keyspace: Rc<Keyspace>, mut call: Call) {
-    let _registration = role::end_without_leader(&keyspace, &call);
+    let _registration = role::monitor_stream(&keyspace, &call);
     let mut renewals = Renewals::new(keyspace.replica.clone());
     // The status that follows the outstanding responses.
     let mut end = None;

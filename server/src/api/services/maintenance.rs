@@ -44,8 +44,8 @@ pub(super) async fn status(keyspace: &Keyspace, call: &mut Call) -> Unary<Status
     if status.leader.is_none() {
         errors.insert(0, String::from("etcdserver: no leader"));
     }
-    if status.is_directory_gone {
-        errors.push(error::status_of(Reason::DirectoryGone).message.into_owned());
+    if let Some(reason) = keyspace.replica.fallen_out() {
+        errors.push(error::status_of(reason).message.into_owned());
     }
     let size = i64::try_from(state.db_size_bytes()).unwrap_or(i64::MAX);
     Ok(StatusResponse {

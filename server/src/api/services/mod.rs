@@ -58,7 +58,7 @@ use self::access::Authenticator;
 use self::backlog::Backlog;
 pub use self::predecode::predecode;
 pub use self::prefix_limits::LimitSource;
-use self::role::LeaderStreams;
+use self::role::MonitoredStreams;
 use self::writes::PendingWrite;
 use crate::api::auth::AuthSettings;
 use crate::api::metrics::KeyCounts;
@@ -92,8 +92,8 @@ pub struct Keyspace {
     backlog: Rc<Backlog>,
     /// The responses to writes that wait for memory.
     responses: response_queue::ResponseQueue,
-    /// The streams that end when the leader is lost.
-    leader_streams: LeaderStreams,
+    /// The streams that end when the leader is lost or this member falls out.
+    streams: MonitoredStreams,
     /// The clients that have a watch stream.
     watch_clients: watch::WatchClients,
     /// The encoded response header, cached for the many watch streams that send the same revision.
@@ -154,7 +154,7 @@ impl Keyspace {
             backlog: Rc::default(),
             responses: response_queue::ResponseQueue::default(),
             gets: gets::OpenBatch::default(),
-            leader_streams: LeaderStreams::default(),
+            streams: MonitoredStreams::default(),
             watch_clients: watch::WatchClients::default(),
             watch_header: RefCell::default(),
             waiters: waiters::Registry::default(),
@@ -293,8 +293,9 @@ impl Service for Dispatcher {
             let status = overload_status(Reason::TooManyRequests, call.method);
             return call.responder.finish(status);
         }
-        if (home.replica.is_learner() || !home.replica.has_leader())
-            && let Some(status) = role::rejection(&home.replica, &call)
+        let replica = &home.replica;
+        if (replica.is_learner() || !replica.has_leader() || replica.fallen_out().is_some())
+            && let Some(status) = role::rejection(replica, &call)
         {
             return call.responder.finish(status);
         }

@@ -1,6 +1,7 @@
 //! The rules that depend on this member's Raft role: a learner serves few methods, and a call with
 //! the metadata `hasleader` fails instead of waiting for a leader. A follower that has freed its
-//! keys, to make room for the leader's snapshot, makes calls wait.
+//! keys, to make room for the leader's snapshot, makes calls wait. A member that has fallen out
+//! ends and refuses the calls that wait for changes, which it would never report.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use crate::rpc::error::{status, status_of};
 use crate::rpc::timing::Awaited;
 use crate::rpc::{AbortHandle, Call, Service};
 
-/// Why a learner or a member without a leader rejects `call`, if it does.
+/// Why a learner, a member without a leader or one that has fallen out rejects `call`, if it does.
 #[cold]
 pub(super) fn rejection(replica: &Replica, call: &Call) -> Option<Status> {
     // `kv::range` rejects a linearizable Range when it has decoded the request.
@@ -30,18 +31,27 @@ pub(super) fn rejection(replica: &Replica, call: &Call) -> Option<Status> {
             | Name::BackupLog
             | Name::ActivityTop
     );
-    if replica.status().is_directory_gone {
+    let lacks_leader = call.metadata.requires_leader() && !replica.has_leader();
+    match replica.fallen_out() {
+        Some(reason) if lacks_leader || awaits_changes(call) => return Some(status_of(reason)),
         // Without its data directory, the member lets calls through: each handler that needs the
         // log refuses by itself, and a login must still work.
-        return call.metadata.requires_leader().then(|| status_of(Reason::DirectoryGone));
+        Some(Reason::DirectoryGone) => return None,
+        _ => {}
     }
     if replica.is_learner() && !suits_learner {
         return Some(not_for_learner());
     }
     // During a failover, calls are not rejected for lack of a leader. Clients are then resuming the
     // streams that they had on the dead leader, and would give them up at this error.
-    let lacks_leader = call.metadata.requires_leader() && !replica.has_leader();
     (lacks_leader && !replica.status().is_failing_over).then(|| status_of(Reason::NoLeader))
+}
+
+/// Whether `call` waits for changes of the store. The Lock and Election services wait in a watch of
+/// their own, so they end with it.
+fn awaits_changes(call: &Call) -> bool {
+    use Name::{ElectionCampaign, ElectionObserve, Lock, Watch};
+    matches!(call.method.name, Watch | ElectionObserve | Lock | ElectionCampaign)
 }
 
 /// The status with which a learner rejects a call. clientv3 then tries another endpoint.
@@ -71,16 +81,22 @@ pub(super) async fn await_keys(dispatcher: Rc<Dispatcher>, call: Call) {
     }
 }
 
-/// The open streams that require a leader. One task checks for all of them, and only while there
-/// are any, so that an idle member has no timer.
+/// The open streams that require a leader or wait for changes. One task checks for all of them, and
+/// only while there are any, so that an idle member has no timer.
 #[derive(Default)]
-pub(super) struct LeaderStreams {
-    streams: RefCell<BTreeMap<u64, AbortHandle>>,
+pub(super) struct MonitoredStreams {
+    streams: RefCell<BTreeMap<u64, Stream>>,
     next_key: Cell<u64>,
     is_monitored: Cell<bool>,
 }
 
-/// Keeps a stream in [`LeaderStreams`] until it is dropped.
+struct Stream {
+    handle: AbortHandle,
+    requires_leader: bool,
+    awaits_changes: bool,
+}
+
+/// Keeps a stream in [`MonitoredStreams`] until it is dropped.
 pub(super) struct Registration {
     keyspace: Rc<Keyspace>,
     key: u64,
@@ -88,25 +104,36 @@ pub(super) struct Registration {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        self.keyspace.leader_streams.streams.borrow_mut().remove(&self.key);
+        self.keyspace.streams.streams.borrow_mut().remove(&self.key);
     }
 }
 
-/// If the stream requires a leader, it is ended when this member has had none for some time.
-pub(super) fn end_without_leader(keyspace: &Rc<Keyspace>, call: &Call) -> Option<Registration> {
-    if !call.metadata.requires_leader() {
+/// Has the stream ended when this member can no longer serve it: if it requires a leader and there
+/// has been none for some time, or if it waits for changes and the member has fallen out.
+pub(super) fn monitor_stream(keyspace: &Rc<Keyspace>, call: &Call) -> Option<Registration> {
+    let (requires_leader, awaits_changes) = (call.metadata.requires_leader(), awaits_changes(call));
+    if !requires_leader && !awaits_changes {
         return None;
     }
-    let open = &keyspace.leader_streams;
+    let open = &keyspace.streams;
     let key = open.next_key.replace(open.next_key.get() + 1);
-    open.streams.borrow_mut().insert(key, call.responder.abort_handle());
+    let handle = call.responder.abort_handle();
+    open.streams.borrow_mut().insert(key, Stream { handle, requires_leader, awaits_changes });
     if !open.is_monitored.replace(true) {
-        keyspace.io.spawn("leader-monitor", monitor(Rc::downgrade(keyspace)));
+        keyspace.io.spawn("stream-monitor", monitor(Rc::downgrade(keyspace)));
     }
     Some(Registration { keyspace: keyspace.clone(), key })
 }
 
-/// Checks for a leader once per election timeout, until no stream is left.
+impl MonitoredStreams {
+    fn end(&self, reason: Reason, is_affected: impl Fn(&Stream) -> bool) {
+        let ended: Vec<_> =
+            self.streams.borrow_mut().extract_if(.., |_, stream| is_affected(stream)).collect();
+        ended.into_iter().for_each(|(_, stream)| stream.handle.abort(status_of(reason)));
+    }
+}
+
+/// Checks the member once per election timeout, until no stream is left.
 async fn monitor(keyspace: Weak<Keyspace>) {
     let Some((io, interval)) = keyspace
         .upgrade()
@@ -118,12 +145,13 @@ async fn monitor(keyspace: Weak<Keyspace>) {
     loop {
         io.sleep(interval).await;
         let Some(keyspace) = keyspace.upgrade() else { return };
-        let open = &keyspace.leader_streams;
+        let open = &keyspace.streams;
         leaderless_checks = if keyspace.replica.has_leader() { 0 } else { leaderless_checks + 1 };
-        if leaderless_checks >= LEADERLESS_CHECKS_MAX {
-            for stream in open.streams.take().into_values() {
-                stream.abort(status_of(Reason::NoLeader));
-            }
+        match (keyspace.replica.fallen_out(), leaderless_checks >= LEADERLESS_CHECKS_MAX) {
+            (Some(reason), true) => open.end(reason, |_| true),
+            (Some(reason), false) => open.end(reason, |stream| stream.awaits_changes),
+            (None, true) => open.end(Reason::NoLeader, |stream| stream.requires_leader),
+            (None, false) => {}
         }
         if open.streams.borrow().is_empty() {
             return open.is_monitored.set(false);

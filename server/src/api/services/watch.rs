@@ -57,7 +57,7 @@ const NO_WATCH_ID: i64 = -1;
 /// `Watch/Watch`. This is not an `async fn`, because its future would then also reserve space for
 /// the arguments, in every stream.
 pub(super) fn watch(keyspace: Rc<Keyspace>, call: Call) -> impl Future<Output = ()> {
-    let registration = role::end_without_leader(&keyspace, &call);
+    let registration = role::monitor_stream(&keyspace, &call);
     let holding = Holding::new(&keyspace, &call);
     let Call { requests, responder, metadata, client, .. } = call;
     let interval = keyspace.settings.progress_interval;

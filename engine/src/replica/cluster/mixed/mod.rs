@@ -49,6 +49,13 @@ pub(in crate::replica) struct Mixed {
     pub(in crate::replica) window: pace::Window,
 }
 
+impl Mixed {
+    /// Whether this member needs a snapshot from etcd, and has stopped asking for it.
+    pub(super) fn refuses_snapshots(&self) -> bool {
+        self.reception.holds_off()
+    }
+}
+
 /// How far a mixed cluster has moved, as one member sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MixedStatus {

@@ -107,6 +107,7 @@ impl Reception {
         path: &Path,
         start: Vec<u8>,
         http: &mut Http,
+        on_piece: impl Fn(),
     ) -> Result<(), Failure> {
         assert!(self.is_busy.get(), "MS1");
         let (mut writer, mut next) = (BulkWriter::create(io, path).await?, Some(start));
@@ -120,6 +121,7 @@ impl Reception {
                     return Err(Failure::Unusable("its database is too large".into()));
                 }
                 writer.write(&piece).await?;
+                on_piece();
                 next = http.piece().await.map_err(Failure::Passing)?;
             }
             Ok(())

@@ -112,6 +112,7 @@ impl Replica {
         let (network, start) = (&self.cluster.network, self.io.now());
         network.count(peer, |status| status.is_receiving_snapshot = true);
         let result = reception.await;
+        self.cluster.fallout.note_snapshot_end();
         network.count(peer, |status| {
             status.is_receiving_snapshot = false;
             status.snapshots_received += u64::from(result.is_ok());
@@ -206,6 +207,7 @@ impl Replica {
                     return Err(ReceiveError::UnexpectedFrame);
                 };
                 bytes += data.len() as u64;
+                self.cluster.fallout.note_snapshot_part();
                 if let Some(writer) = &mut writer {
                     writer.write_payload(section, &data).await?;
                 }

@@ -98,7 +98,10 @@ impl KeyUse {
 
     /// Deletes the key for a call that gives up, if it is queued and no other call uses it.
     pub async fn leave(&self, store: &Store) {
-        if self.is_last() && self.state.get() == KeyState::Queued {
+        // A member that has fallen out would not learn when its delete takes effect, and by then
+        // the client may hold the lock through another member.
+        let is_in_step = store.keyspace.replica.fallen_out().is_none();
+        if is_in_step && self.is_last() && self.state.get() == KeyState::Queued {
             self.state.set(KeyState::Unknown);
             // If this fails, the key lasts as long as its lease. The delete is not retried, because
             // a retry could come so late that it deletes a key which the client has queued again

@@ -24,7 +24,7 @@ use crate::limits::{
     CALL_BYTES, RESPONSE_ALLOWANCE_BYTES, SESSION_TTL_S, WAITER_CALLS, WAITER_NAME_COPIES,
     WAITER_RETRY_INTERVAL,
 };
-use crate::rpc::error::{TOO_MANY_REQUESTS, status_of};
+use crate::rpc::error::{TOO_MANY_REQUESTS, is_fallen_out, status_of};
 use crate::rpc::timing::{Awaited, Marks, Wait};
 use crate::rpc::{Call, CallReceiver, Caller, GATEWAY_FIELD, Metadata};
 
@@ -169,7 +169,7 @@ pub(in crate::api::services) fn is_interruption(status: &Status) -> bool {
     // text.
     let is_overload = status.message == TOO_MANY_REQUESTS;
     let is_unavailable = matches!(status.code, Code::Unavailable | Code::DeadlineExceeded);
-    (is_unavailable || is_overload) && *status != status_of(Reason::Stopped)
+    (is_unavailable || is_overload) && !is_out_of_service(status)
 }
 
 /// The condition that `key` was created at `revision`. With 0, that it does not exist.
@@ -191,8 +191,12 @@ pub(super) fn first_key(op: &ResponseOp) -> Option<&KeyValue> {
     }
 }
 
-/// Whether a call ended because of its client, a timeout or a shutdown.
+/// Whether a call ended because of its client, a timeout or the state of this member.
 pub(in crate::api::services) fn is_cut_short(status: &Status) -> bool {
-    matches!(status.code, Code::Canceled | Code::DeadlineExceeded)
-        || *status == status_of(Reason::Stopped)
+    matches!(status.code, Code::Canceled | Code::DeadlineExceeded) || is_out_of_service(status)
+}
+
+/// Whether this member stops or has fallen out, so that the client must call another.
+fn is_out_of_service(status: &Status) -> bool {
+    *status == status_of(Reason::Stopped) || is_fallen_out(status)
 }

@@ -42,6 +42,8 @@ const PROBLEMS = new Map(Object.entries({
     "Free some space, or delete keys and compact. Writes then resume by themselves."],
   memory_full: ["Writes are refused, because this member's memory is full.",
     "Delete keys and compact, or raise the memory limit."],
+  fallen_out: ["This member has stopped applying writes, so it refuses watches and most reads.",
+    "Check its disk, its memory and its link to the leader. It then serves again by itself."],
   installing_snapshot: ["This member is far behind, and is loading a snapshot from the leader.",
     "Leave it running. It catches up by itself."],
   recovering: ["This member may have lost writes, and does not vote until it has caught up.",

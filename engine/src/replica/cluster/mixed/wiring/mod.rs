@@ -232,6 +232,10 @@ impl Replica {
                 if has_gone_back(core, self.identity.member_id, &message) {
                     self.stop_for_loss();
                 }
+                // etcd sends no status, and its heartbeats tell only of entries that we have.
+                if message.kind == MessageKind::Append && from.0 == self.view.get().leader {
+                    self.cluster.fallout.note_leader(message.commit);
+                }
                 if self.admit_message(core, &mut message, *ahead) {
                     *ahead += wal_bytes(&message.entries);
                     inputs.messages.push(message);

@@ -51,7 +51,8 @@ impl Replica {
         if (message.from, message.to) != (peer.0, identity.member_id.0) {
             return Err(Failure::Passing("it is not from its sender to this member".into()));
         }
-        reception.spool(io, &directory.join(SPOOL_FILE), start, http).await?;
+        let on_piece = || self.cluster.fallout.note_snapshot_part();
+        reception.spool(io, &directory.join(SPOOL_FILE), start, http, on_piece).await?;
         let wal = self.wal().ok_or(Failure::Passing("this member has stopped".into()))?;
         // A checkpoint of the old state must not be recorded after this one.
         let _exclusive = self.checkpointer.exclusive(&wal).await;
