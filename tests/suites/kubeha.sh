@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # kube-apiserver on three members. Each is made the leader and killed with -9 while objects are
 # created and watched: every object whose creation was acknowledged is listed, and was seen by one
-# uninterrupted watch.
+# uninterrupted watch. As root, tests/suites/kubeha/fallen-out.sh then fills the disk of a follower.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24600}
 source tests/suites/lib.sh
@@ -26,3 +26,10 @@ for n in 1 2 3; do
     echo "m$n was killed as the leader and is back: $(wc -l <"$WORK/created") objects"
 done
 finish_objects 1 2 3
+stop_components
+stop_members 1 2 3
+if [ "$(id -u)" = 0 ]; then
+    bash tests/suites/kubeha/fallen-out.sh
+else
+    not_checked "a follower with a full disk, which needs root"
+fi
