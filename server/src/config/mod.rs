@@ -19,6 +19,7 @@ pub mod keyspace;
 pub mod limits;
 pub mod log_format;
 pub mod notice;
+pub mod origin;
 pub mod prefix_limit;
 pub mod removed;
 pub mod retention;

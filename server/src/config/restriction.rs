@@ -9,7 +9,7 @@ use super::table::{Flag, Kind, flags};
 use super::value::Settings;
 
 /// The flags that shut a client or a peer out.
-const RESTRICTIONS: [&str; 15] = [
+const RESTRICTIONS: [&str; 14] = [
     "client-cert-auth",
     "trusted-ca-file",
     "client-crl-file",
@@ -22,7 +22,6 @@ const RESTRICTIONS: [&str; 15] = [
     "peer-cert-allowed-hostname",
     "cipher-suites",
     "tls-min-version",
-    "cors",
     "host-whitelist",
     "unix-allow",
 ];
@@ -152,7 +151,7 @@ impl<'a> Guard<'a> {
     /// Whether there is a listener that `flag` could restrict.
     fn can_apply(&self, flag: &Flag) -> bool {
         match flag.name {
-            "cors" | "host-whitelist" | "unix-allow" => true,
+            "host-whitelist" | "unix-allow" => true,
             "cipher-suites" | "tls-min-version" => self.clients_use_tls() || self.peers_use_tls(),
             name if name.starts_with("peer-") => self.peers_use_tls(),
             _ => self.clients_use_tls(),

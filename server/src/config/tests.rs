@@ -534,7 +534,7 @@ fn empty_values_are_defaults() {
         (validate::start(&config), config.cluster.initial_cluster_state),
         (Ok(()), "new".into())
     );
-    assert_eq!(config.cors, ["*"]);
+    assert_eq!(config.cors, [""; 0]);
 }
 
 /// The default Unix socket is omitted if its path would be too long.

@@ -86,8 +86,8 @@ impl Value {
             }
             Kind::Urls if text.is_empty() => Value::Urls(Vec::new()),
             Kind::Urls => Value::Urls(Url::parse_list(text)?),
-            Kind::Origins if text == "*" => list(),
-            Kind::Origins => Value::List(super::url::to_strings(&Url::parse_list(text)?)),
+            Kind::Origins if text.is_empty() || text == "*" => list(),
+            Kind::Origins => Value::List(super::origin::parse_list(text)?),
             Kind::List | Kind::CommaList => list(),
             Kind::Set => {
                 let unique: BTreeSet<String> = split_list(text).into_iter().collect();

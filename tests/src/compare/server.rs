@@ -9,11 +9,12 @@ use super::script::Endpoint;
 use crate::rig::process::{Launcher, Process, free_address};
 
 /// Default arguments: flags that etcd and its replacements share. Both servers advertise the same
-/// peer URL, on which neither listens, so that both derive the same ids.
+/// peer URL, on which neither listens, so that both derive the same ids. The default of `--cors`
+/// differs, so both get etcd's.
 pub const ARGS: &str = "--name default --data-dir {data} --listen-client-urls {tcp},{unix} \
     --advertise-client-urls {tcp} --listen-peer-urls {peer} \
     --initial-advertise-peer-urls http://localhost:2380 \
-    --initial-cluster default=http://localhost:2380 --unsafe-no-fsync --bcrypt-cost 4";
+    --initial-cluster default=http://localhost:2380 --unsafe-no-fsync --bcrypt-cost 4 --cors=*";
 
 /// Timeout for both startup and shutdown.
 const TIMEOUT: Duration = Duration::from_secs(20);

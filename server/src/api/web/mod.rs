@@ -12,6 +12,7 @@ pub mod status;
 mod health;
 mod http1;
 mod http2;
+mod origin;
 mod policy;
 mod routes;
 mod server;

@@ -1,16 +1,17 @@
 //! What the client port decides before routing: the host whitelist, CORS, and whether a request
 //! goes to the JSON gateway. This runs on the shard of the connection.
 
+use super::origin::{host_of, is_foreign};
 use super::routes::redirect;
 use crate::codec::http::{Fields, Request, Response, target};
-use crate::codec::http1::websocket;
 use crate::config::Config;
+use crate::config::origin::with_port;
 use crate::log;
 
 /// The settings of a client port.
 #[derive(Clone, Debug)]
 pub struct Policy {
-    /// `--cors`. An empty list or `*` allows every origin.
+    /// `--cors`: the other origins whose pages are served, each with its port, or `*` for all.
     pub cors: Vec<String>,
     /// `--host-whitelist`. An empty list or `*` allows every host.
     pub host_whitelist: Vec<String>,
@@ -48,12 +49,6 @@ impl Policy {
         if request.method == "OPTIONS" {
             return Decision::Respond(Response::empty(200).with_fields(fields));
         }
-        // A browser does not apply CORS to a WebSocket, so the server has to.
-        if fields.is_empty() && request.field("origin").is_some() && websocket::is_upgrade(request)
-        {
-            let text = "This origin may not open a WebSocket. Add it to --cors.\n";
-            return Decision::Respond(Response::plain(403, text));
-        }
         // The router redirects a path that is not canonical.
         if !self.gateway || target::clean(request.raw_path()) != request.raw_path() {
             return Decision::Route(fields);
@@ -62,7 +57,13 @@ impl Policy {
             let response = redirect(request, &target::url("/v3/", request.raw_query()));
             return Decision::Respond(response.with_fields(fields));
         }
+        let is_refused = |origin| fields.is_empty() && is_foreign(request, origin);
         match target::below_gateway(request.path.as_bytes()) {
+            Some(_) if request.field("origin").is_some_and(is_refused) => {
+                let text = "Web pages of this origin may not use the JSON gateway. To allow them, \
+                            add the origin to the server's --cors.\n";
+                Decision::Respond(Response::plain(403, text))
+            }
             Some(_) => Decision::Gateway(fields),
             None => Decision::Route(fields),
         }
@@ -70,11 +71,7 @@ impl Policy {
 
     /// Returns a 421 response if the host is not in the whitelist. This prevents DNS rebinding.
     fn check_host(&self, request: &Request) -> Option<Response> {
-        let known = &self.host_whitelist;
-        let host = match request.host.strip_prefix('[') {
-            Some(rest) => rest.split(']').next().unwrap_or(rest),
-            None => request.host.split(':').next().unwrap_or_default(),
-        };
+        let (known, host) = (&self.host_whitelist, host_of(&request.host));
         if known.is_empty() || known.iter().any(|name| name == "*" || name == host) {
             return None;
         }
@@ -90,10 +87,10 @@ impl Policy {
     }
 
     fn cors_fields(&self, request: &Request) -> Fields {
-        let origin = if self.cors.is_empty() || self.cors.iter().any(|origin| origin == "*") {
+        let origin = if self.cors.iter().any(|origin| origin == "*") {
             Some("*")
         } else {
-            request.field("origin").filter(|origin| self.cors.iter().any(|known| known == origin))
+            request.field("origin").filter(|origin| self.cors.contains(&with_port(origin)))
         };
         let Some(origin) = origin else { return Vec::new() };
         vec![

@@ -1,6 +1,7 @@
 //! The HTTP endpoints respond as etcd's do. The tests send raw requests over a simulated socket.
 
 mod memory;
+mod origins;
 mod status_page;
 mod timeouts;
 
@@ -389,26 +390,6 @@ fn hosts_and_origins() {
     assert!(status_and_body(&response).0 == 200 && !response.contains("Access-Control"));
     let response = call("127.0.0.1:1", "http://a.b:80");
     assert!(status_and_body(&response).0 == 421 && !response.contains("Access-Control"));
-}
-
-/// A web page of an unlisted origin must not read values through a WebSocket. Programs send no
-/// origin.
-#[test]
-fn websockets_obey_the_origins() {
-    let strict = Policy { cors: vec!["http://a.b:80".to_owned()], ..policy() };
-    for (origin, is_allowed) in
-        [("Origin: http://a.b:80\r\n", true), ("Origin: http://x\r\n", false), ("", true)]
-    {
-        let fields = format!("Host: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n{origin}");
-        let mut head = format!("GET /v3/watch HTTP/1.1\r\n{fields}\r\n").into_bytes();
-        let (request, _) = crate::codec::http1::parse::take_head(&mut head).unwrap().unwrap();
-        match strict.decide(&request, true) {
-            super::policy::Decision::Respond(response) => {
-                assert!(response.status == 403 && !is_allowed)
-            }
-            _ => assert!(is_allowed, "{origin}"),
-        }
-    }
 }
 
 /// The gateway obeys the host whitelist, which does not apply with TLS, and can be turned off.
