@@ -3,7 +3,7 @@
 //! A put first tries the base of its key's last version. Unless that gives a good patch, it tries
 //! the best bases of the keys around it. A whole value becomes a base when the first patch uses it.
 //! These choices show only in the stored size, but that could leak what other values contain, so
-//! they never cross a boundary between permissions (`boundaries.rs`).
+//! they never cross a boundary between readers (`boundaries.rs`).
 
 use bytes::Bytes;
 
@@ -49,8 +49,10 @@ impl KnownPatch {
 }
 
 impl Mvcc {
-    /// Sets whether new values may be stored as patches, as they are at first.
+    /// Sets whether new values may be stored as patches, as they are at first. This also ends the
+    /// exceptions that a replay makes to fit the memory.
     pub fn set_sharing(&mut self, is_on: bool) {
+        self.boundaries.are_secrets_shared = false;
         self.share_from(if is_on { 0 } else { u64::MAX });
     }
 

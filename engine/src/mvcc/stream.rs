@@ -128,7 +128,7 @@ impl Mvcc {
         });
         cursor.bases = bases;
         let shares = form == ExportForm::Patched && self.whole_below_bytes() == 0;
-        if shares && !self.boundaries.0.is_empty() {
+        if shares && !self.boundaries.permissions.is_empty() {
             mark_shared(&mut chunk);
         }
         assert!(chunk.len() >= CHUNK_HEADER_BYTES);

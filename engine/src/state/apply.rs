@@ -177,7 +177,7 @@ impl State {
             }
             Command::Auth(change) => {
                 self.auth.apply(change)?;
-                self.auth.update_boundaries(change, &mut self.mvcc.boundaries.0);
+                self.auth.update_boundaries(change, &mut self.mvcc.boundaries.permissions);
                 self.recorded(command);
                 // etcd puts the index of the entry before the login into a token, so a mixed
                 // cluster must too.

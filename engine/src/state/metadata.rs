@@ -184,7 +184,7 @@ impl State {
             false => AuthStore::default(),
         };
         mvcc.set_sharing(config.shares_values);
-        mvcc.boundaries.0 = auth.boundaries();
+        mvcc.boundaries.permissions = auth.boundaries();
         let mut fresh = State::new(config);
         if version > VERSION_WITHOUT_HISTORY {
             fresh.history = Some(History::decode(&mut reader)?);

@@ -89,6 +89,7 @@ pub(crate) async fn apply(
     logged: LogEntry,
 ) -> Result<(), String> {
     state.peak_bytes = state.peak_bytes.max(state.stored_bytes());
+    rebase::share_secrets_if_full(&mut state.mvcc);
     if rebase::is_urgent(&state.mvcc) {
         repeat_rebase(io, state).await;
     }

@@ -301,7 +301,7 @@ fn read_keys(
         revision = revision.max(last.map_err(|problem| in_record(buckets::KEY, &key, &problem))?.0);
     }
     let mut builder = Builder::new(revision, compacted).map_err(|problem| corrupt(&problem))?;
-    builder.mvcc.boundaries.0 = auth.boundaries();
+    builder.mvcc.boundaries.permissions = auth.boundaries();
     let mut bump = None;
     source.scan(buckets::KEY, &mut |record| {
         let change = keys::decode(record)?;

@@ -51,9 +51,8 @@ pub(super) struct Rebase {
     rewritten_bytes: u64,
     /// What removals and moves have freed since the last [`Relocation`] began.
     pub(super) freed_bytes: u64,
-    /// The stored size from which memory is short, so that a replay of the log must stop to run a
-    /// pass that is due.
-    urgent_from_bytes: Option<u64>,
+    /// The stored size that the memory allows. A replay of the log stops for passes to keep to it.
+    room_bytes: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -93,12 +92,22 @@ pub fn is_due(mvcc: &Mvcc) -> bool {
 
 /// Tells the store what stored size its memory allows.
 pub(crate) fn set_room(mvcc: &mut Mvcc, stored_bytes: Option<u64>) {
-    mvcc.rebase.urgent_from_bytes = stored_bytes.map(|bytes| bytes / 2);
+    mvcc.rebase.room_bytes = stored_bytes;
 }
 
 /// Whether a pass is due, and the store has taken half of the memory that [`set_room`] allows.
 pub(crate) fn is_urgent(mvcc: &Mvcc) -> bool {
-    mvcc.rebase.urgent_from_bytes.is_some_and(|bytes| mvcc.stored_bytes() >= bytes) && is_due(mvcc)
+    mvcc.rebase.room_bytes.is_some_and(|bytes| mvcc.stored_bytes() >= bytes / 2) && is_due(mvcc)
+}
+
+/// Lets Secrets share bases for the rest of a replay that has filled the memory, and makes a pass
+/// over all values due. The log may come from a release that shared them, and fit in no other way.
+pub(crate) fn share_secrets_if_full(mvcc: &mut Mvcc) {
+    let is_full = mvcc.rebase.room_bytes.is_some_and(|bytes| mvcc.stored_bytes() > bytes);
+    if is_full && !std::mem::replace(&mut mvcc.boundaries.are_secrets_shared, true) {
+        mvcc.log.bases.count_change(usize::try_from(mvcc.stored_bytes()).unwrap_or_default());
+        mvcc.rebase.seen_below = Revision(0);
+    }
 }
 
 /// Begins a pass over what has changed since the last one, unless a pass is in progress.
@@ -166,7 +175,7 @@ pub fn rewritten_bytes(mvcc: &Mvcc) -> u64 {
 }
 
 /// Whether a new version of `key` may use the base of `record`. It may not across a boundary
-/// between permissions. It may use a base that a defragmentation is replacing only if the pass has
+/// between readers. It may use a base that a defragmentation is replacing only if the pass has
 /// yet to reach the key.
 #[inline]
 pub(super) fn may_share(mvcc: &Mvcc, key: &[u8], record: RecordId) -> bool {

@@ -5,7 +5,7 @@
 //! differs much, each other patch would grow by that difference. The successor is then blended from
 //! several of the values (`blend.rs`).
 //!
-//! A value whose base comes from across a boundary between permissions (`boundaries.rs`) is moved
+//! A value whose base comes from across a boundary between readers (`boundaries.rs`) is moved
 //! in the same way.
 
 use std::ops::ControlFlow;

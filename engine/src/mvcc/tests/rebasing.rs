@@ -75,7 +75,7 @@ fn no_step_moves_a_value_across_a_boundary() {
     write_scattered(&mut mvcc, |index| pod(index, 0));
     rebase::begin(&mut mvcc, rebase::Seeds::All);
     for group in 0..GROUPS {
-        mvcc.boundaries.0.insert(key(group * GROUP_KEYS + 5).into());
+        mvcc.boundaries.permissions.insert(key(group * GROUP_KEYS + 5).into());
         let mut count = crossing(&mvcc);
         for _ in 0..50 {
             rebase::step(&mut mvcc);

@@ -178,6 +178,37 @@ fn a_replay_without_sharing_stays_within_the_memory_limit() {
     }
 }
 
+/// The WAL has copies of one Secret, 2.4 MB in all, which a release that shared them could hold in
+/// a small memory. They are shared again only if they do not fit, and new Secrets never are.
+#[test]
+fn a_replay_shares_secrets_only_to_fit_the_memory() {
+    let open = |io, memory_bytes| {
+        let mut config = ReplicaConfig { shares_values: true, ..config(Mode::Safe) };
+        (config.memory_limit, config.wal) = (Some(limit(memory_bytes)), None);
+        async { Replica::open(io, config).await.expect("it opens") }
+    };
+    let key = |count: u32| format!("/registry/secrets/{count}/pull");
+    for (memory_bytes, fits) in [(8 << 20, true), (2 << 20, false)] {
+        let mut harness = Harness::new(1);
+        harness.run(move |io| async move {
+            let replica = open(io, 1 << 30).await;
+            for count in 0..300 {
+                replica.propose(put(&key(count), &object(count))).await.expect("a write");
+            }
+        });
+        harness.run(move |io| async move {
+            let replica = open(io, memory_bytes).await;
+            let status = replica.status();
+            assert_eq!(status.bases_count == 0, fits);
+            assert!(status.stored_bytes < limit(memory_bytes).stored_bytes_max(), "{status:?}");
+            assert_eq!(status.stored_bytes < 200_000, !fits, "{status:?}");
+            assert_eq!(value(&replica, &key(7)), Some(object(7)));
+            replica.propose(put(&key(300), &object(300))).await.expect("a write");
+            assert!(replica.status().stored_bytes > status.stored_bytes + 8000);
+        });
+    }
+}
+
 #[test]
 fn a_member_without_sharing_catches_up_within_the_memory_limit() {
     let mut cluster = Cluster::stopped(Mode::Safe);

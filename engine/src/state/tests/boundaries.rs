@@ -104,3 +104,30 @@ fn values_with_the_same_readers_are_shared() {
     let state = run("grant enable own guess compact restart guess-beside", 0);
     assert_eq!(state.mvcc.events(state.mvcc.revision()).next().unwrap().value.whole(), None);
 }
+
+/// Without auth, whether the stored size tells how much the values of two keys have in common.
+fn compares(victim: &'static str, guesser: &'static str) -> bool {
+    let sizes = [0, 60].map(|common| {
+        let mut state = State::new(StateConfig::default());
+        put(&mut state, victim, &noise(2, PASSWORD_BYTES));
+        put(&mut state, guesser, &[noise(2, common), noise(3, PASSWORD_BYTES - common)].concat());
+        let (written, reloaded) = (state.stored_bytes(), reload(&state).stored_bytes());
+        rebase::begin_defragment(&mut state.mvcc);
+        rebase::complete(&mut state.mvcc);
+        state.check();
+        [written, reloaded, state.stored_bytes()]
+    });
+    sizes[0] != sizes[1]
+}
+
+#[test]
+fn a_secret_shares_only_with_its_own_versions() {
+    let secret = "/registry/secrets/b/key";
+    for other in ["/registry/secrets/a/key", "/registry/secrets/b/key2", "/registry/roles/z/z"] {
+        assert!(!compares(secret, other), "{other}");
+        assert!(!compares(other, secret), "{other}");
+    }
+    assert!(!compares("/clusters/one/secrets/a/key", "/clusters/one/secrets/b/key"));
+    assert!(compares(secret, secret));
+    assert!(compares("/registry/pods/a/secrets", "/registry/pods/b/no-secrets/"));
+}
