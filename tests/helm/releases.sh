@@ -23,6 +23,26 @@ expect_state() { # expect_state new|existing WHEN: what a member without data wo
 
 install_store() { helm install store "$CHART" "${SETTINGS[@]}" "$@" >"$WORK/notes"; }
 
+has_await_pod() { [ -n "$(kube get pods -l job-name=store-await -o name)" ]; }
+
+finish_install() { # finish_install COMMAND...: of an install with bootstrap=true, whose Job succeeds
+    local installer
+    "$@" &
+    installer=$!
+    wait_for "$PATIENCE" "the install's Job" has_await_pod
+    expect_state new "while the install waits for the members"
+    kube get job store-await -o json >"$WORK/await.json"
+    kube patch "$(kube get pods -l job-name=store-await -o name)" --subresource=status --type=merge \
+        -p '{"status": {"phase": "Succeeded"}}'
+    wait $installer
+    expect_state existing "after the install"
+}
+
+time_out_install() {
+    ! install_store --set bootstrap=true --timeout=1s 2>"$WORK/error" || fail "the install has not waited for the members"
+    grep -q post-install "$WORK/error" || fail "the install has failed with: $(cat "$WORK/error")"
+}
+
 upgrade_store() { helm upgrade store "$CHART" --reuse-values "$@" >"$WORK/notes"; }
 
 has_no_pods() { local pods; pods=$(kube get pods -o name) && [ -z "$pods" ]; }
@@ -37,7 +57,7 @@ delete_store() {
 await_pods() { wait_for "$PATIENCE" "pods and claims" kube get pod/store-{0,1,2} pvc/data-store-{0,1,2}; }
 
 check_rollbacks() {
-    install_store --set bootstrap=true
+    time_out_install
     upgrade_store --set image.tag=corrected
     helm rollback store 1
     expect_state new "during a slow first install"
@@ -70,8 +90,7 @@ check_reinstalls() {
     expect_state new "once a forgotten bootstrap is set"
     upgrade_store --set bootstrap=false
     helm uninstall store
-    install_store --set bootstrap=true
-    expect_state new "after a second install"
+    finish_install install_store --set bootstrap=true
     upgrade_store --set bootstrap=false
     helm rollback store 1
     expect_state existing "after a rollback to a revision that has deleted the ConfigMap"
@@ -121,10 +140,7 @@ pod_ids() { kube get pod/store-{0,1,2} -o 'jsonpath={.items[*].metadata.uid}'; }
 
 check_manual() { # its commands install, and grow the volumes beneath the same pods
     local pods sizes
-    follow_manual 'Run it in Kubernetes with Helm' 's/ --wait / /'
-    expect_state existing "after the manual's install"
-    await_pods
-    kube delete pods --all # they never become ready, so the controller does not update them
+    finish_install follow_manual 'Run it in Kubernetes with Helm'
     await_pods
     pods=$(pod_ids)
     kube patch pvc data-store-{0,1,2} --subresource=status -p '{"status": {"phase": "Bound"}}' # as a volume driver would
@@ -199,6 +215,17 @@ check_member_down() {
     delete_store
 }
 
+check_late_members() {
+    time_out_install
+    report_pods True True False
+    upgrade_store
+    expect_state new "while a member has not started"
+    report_pods True True True
+    upgrade_store
+    expect_state existing "after an upgrade that has found all members ready"
+    delete_store
+}
+
 check_way_back() { # --reuse-values passes the defaults of this chart on to the old one
     save_old_chart $RELEASE_0_4_0 || { not_checked "the way back to the chart of 0.4.0"; return; }
     install_store
@@ -211,6 +238,7 @@ check_releases() {
     check_manual
     check_rollbacks
     check_reinstalls
+    check_late_members
     check_applied_templates
     check_fixed_members
     check_old_release

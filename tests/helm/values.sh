@@ -39,6 +39,8 @@ check_values() {
     fails_with serviceMonitor.enabled helm template store "$CHART" --set tls.enabled=false,prometheusRule.enabled=true
     render "${SETTINGS[@]}"
     expect_object StatefulSet/store '.spec.template.spec.serviceAccountName == "default"'
+    # With MaxUnavailableStatefulSet, an upgrade would restart all members that have been ready for less than this.
+    expect_object StatefulSet/store '.spec.minReadySeconds == null'
     render --set members=1,tls.enabled=false,antiAffinity=preferred,backup.to=s3://a/b,serviceAccount.name=mine \
         --set backup.envSecretName=s3,backup.caConfigMapName=s3,storage.className=fast \
         --set podSecurityContext.runAsNonRoot=true,podSecurityContext.seccompProfile.type=RuntimeDefault

@@ -70,7 +70,7 @@ start_control_plane() {
     define_resource ServiceMonitor
     define_resource PrometheusRule
     component controller-manager "$PROGRAMS/kube-controller-manager" --kubeconfig="$WORK/kube/config" \
-        --leader-elect=false --secure-port=0 --controllers=statefulset,garbagecollector,pvc-protection
+        --leader-elect=false --secure-port=0 --controllers=statefulset,job,garbagecollector,pvc-protection
     kube label namespace default pod-security.kubernetes.io/warn=restricted
     kube create -f - <<C
 apiVersion: storage.k8s.io/v1
@@ -102,6 +102,8 @@ await_probe() { # await_probe N FILE PROBE
     wait_for "$PATIENCE" "the $3 of pod $1" curl -fs "http://127.0.1.$1:$address"
 }
 
+has_job_succeeded() { start_pod 4 "$WORK/await.json" && wait "${PIDS[4]}"; }
+
 write() { # notes each acknowledged key
     local n
     for ((n = 0; ; n++)); do
@@ -123,8 +125,13 @@ check_processes() {
     local n writer
     start_pod 1 "$WORK/founder.json"
     await_probe 1 "$WORK/founder.json" livenessProbe # without its peers
-    for n in 2 3; do start_pod "$n" "$WORK/founder.json"; done
+    start_pod 2 "$WORK/founder.json"
+    await_probe 2 "$WORK/founder.json" readinessProbe
+    start_pod 4 "$WORK/await.json"
+    await_exit 4 3 # a quorum is not enough: the ConfigMap would keep the third member from starting
+    start_pod 3 "$WORK/founder.json"
     for n in 1 2 3; do await_probe "$n" "$WORK/member.json" readinessProbe; done
+    wait_for "$PATIENCE" "the install's Job to succeed" has_job_succeeded
     follow_manual Connect
     export ETCDCTL_CACERT=$TLS/ca.crt ETCDCTL_CERT=$TLS/client.crt ETCDCTL_KEY=$TLS/client.key
     put 1 greeting hello

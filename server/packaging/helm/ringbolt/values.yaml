@@ -1,9 +1,9 @@
 # 1 or 3. It cannot be changed later.
 members: 3
 
-# Lets members without data found a new, empty cluster. Set it for the first install, and unset it once
-# they are ready: otherwise the loss of two claims would be answered with an empty store.
-# From then on the ConfigMap RELEASE-founded overrules it, so that a rollback cannot set it again.
+# Lets members without data found a new, empty cluster. Set it for the first install, which then waits
+# for all members and creates the ConfigMap RELEASE-founded. From then on the ConfigMap overrules this value,
+# so that members which lose their claims do not serve an empty store. Setting it to false creates it too.
 bootstrap: false
 
 # While a member is down, the chart refuses an upgrade that would restart another member. To upgrade anyway,

@@ -1,6 +1,6 @@
 {{/* After `helm upgrade --reuse-values`, a value that release 0.2.0 lacks has no default: write (.Values.a).b. */}}
 
-{{/* The labels of selectors. Takes a list of the root and a component: member or backup. */}}
+{{/* The labels of selectors. Takes a list of the root and a component: member, backup or await. */}}
 {{- define "ringbolt.labels" -}}
 app.kubernetes.io/name: ringbolt
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
@@ -14,15 +14,25 @@ app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
 {{/*
-What becomes of the value bootstrap: off, on, overruled by the ConfigMap of founded.yaml, or renewed in spite
-of it. Only an install renews it.
+What becomes of the value bootstrap: off, on, done because all members are ready, overruled by the ConfigMap of
+founded.yaml, or renewed in spite of it. Only an install renews it.
 */}}
 {{- define "ringbolt.bootstrap" -}}
 {{ if not .Values.bootstrap }}off
-{{- else if not (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-founded" .Release.Name)) }}on
+{{- else if not (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-founded" .Release.Name)) }}
+{{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "status" "readyReplicas" 0 }}
+{{- ternary "done" "on" (and .Release.IsUpgrade (eq (int $ready) (int .Values.members))) }}
 {{- else if .Release.IsInstall }}renewed
 {{- else }}overruled
 {{- end }}
+{{- end }}
+
+{{/*
+Not empty if the install waits for the members, and then ends the bootstrap. Under `helm template` even the lookup of
+a list is empty. That output gets no such hooks, because kubectl would apply them at once.
+*/}}
+{{- define "ringbolt.awaitsMembers" -}}
+{{ if and .Values.bootstrap .Release.IsInstall (lookup "v1" "ConfigMap" .Release.Namespace "") }}true{{ end }}
 {{- end }}
 
 {{/* Takes a list of the root and a component. The name is never empty, because an update would keep the old one. */}}
@@ -47,6 +57,13 @@ of it. Only an install renews it.
 
 {{/* What follows the name of a pod in its host name. */}}
 {{- define "ringbolt.domain" }}{{ .Release.Name }}-members.{{ .Release.Namespace }}.svc{{ end }}
+
+{{/* The client URLs of all members. */}}
+{{- define "ringbolt.endpoints" -}}
+{{ range $n := until (int .Values.members) -}}
+{{ if $n }},{{ end }}{{ include "ringbolt.scheme" $ }}://{{ $.Release.Name }}-{{ $n }}.{{ include "ringbolt.domain" $ }}:2379
+{{- end }}
+{{- end }}
 
 {{- define "ringbolt.tlsSecret" -}}
 {{ required "set tls.secretName to a Secret with ca.crt, tls.crt and tls.key" .Values.tls.secretName }}

@@ -4,10 +4,6 @@
 {{- fail "backup.to is a directory: set backup.claimName to the claim that holds it" }}
 {{- end }}
 {{- $labels := include "ringbolt.labels" (list . "backup") }}
-{{- $endpoints := list }}
-{{- range until (int .Values.members) }}
-{{- $endpoints = append $endpoints (printf "%s://%s-%d.%s:2379" (include "ringbolt.scheme" $) $.Release.Name . (include "ringbolt.domain" $)) }}
-{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -39,7 +35,7 @@ spec:
             - backup
             - run
             - {{ printf "--to=%s" $backup.to | quote }}
-            - --endpoints={{ join "," $endpoints }}
+            - --endpoints={{ include "ringbolt.endpoints" . }}
             - --listen-metrics=0.0.0.0:2381
             {{- if .Values.tls.enabled }}
             - --cacert=/etc/ringbolt/tls/ca.crt

@@ -25,7 +25,10 @@ spec:
   podManagementPolicy: Parallel
   {{- /* Without a partition, a pod that is deleted during a stuck update can return with the old template. */}}
   updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
-  minReadySeconds: 10
+  {{- /*
+  No minReadySeconds: with the gate MaxUnavailableStatefulSet, the controller replaces at once all pods that have
+  been ready for less than that. A ready member has caught up, so the next one need not wait.
+  */}}
   selector:
     matchLabels: {{- $labels | nindent 6 }}
   template:
