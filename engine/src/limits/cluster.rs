@@ -121,6 +121,8 @@ pub const KEYSPACE_RECORD_REVISIONS: i64 = 1 << 30;
 pub const KEYSPACE_FENCE_REVISIONS: i64 = 4 * REVISIONS_UNKNOWN_MAX;
 /// How often a start or a membership change that waits for the other keyspaces checks on them.
 pub const KEYSPACE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// For how many heartbeats the commit index must rest before it gets a WAL write of its own.
+pub const COMMIT_REST_TICKS: u32 = 5;
 /// How often a member checks that its directories still exist.
 pub const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a member whose directory is gone repeats that in the log.

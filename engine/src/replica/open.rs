@@ -211,6 +211,9 @@ impl Replica {
         self.update_changes_behind(&mut core);
         self.on_history(&mut core);
         self.begin_mixed(&mut core);
+        if !self.is_mixed() {
+            self.cluster.commit.note_loaded(core.node.hard_state().commit);
+        }
         *self.cluster.network.local.borrow_mut() = Some(Local {
             identity: self.identity,
             run: self.run,

@@ -12,7 +12,8 @@ use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::Alarm
 use super::intake::{Facts, follower_bytes, log_bytes_max};
 use super::members::has_saved_list;
 use crate::limits::{
-    PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
+    COMMIT_REST_TICKS, PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, REVISIONS_UNKNOWN_MAX,
+    WAL_RECORD_BYTES_MAX,
 };
 use crate::peer::frame::{Frame, Refusal, Room, Status};
 use crate::peer::{Event, LinkEnd, Network, Standing, await_loss};
@@ -20,9 +21,11 @@ use crate::replica::disk_space::wal_bytes;
 use crate::replica::lessor::Question;
 use crate::replica::proposals::Source;
 use crate::replica::turn::{Core, View};
-use crate::replica::{Observation, Replica};
+use crate::replica::{Mode, Observation, Replica};
 use crate::state::{Command, FORMAT_LEVEL};
+use crate::store::storage;
 use crate::types::{MemberId, Revision};
+use crate::wal::{BLOCK_BYTES, Batch};
 
 impl Replica {
     /// Handles the peers' events, and adds their Raft messages to `inputs`. An event that acts on
@@ -281,6 +284,24 @@ impl Replica {
         }
     }
 
+    /// Writes the commit index to the WAL if that is due, without waiting for the write. It is
+    /// skipped on a full disk, which keeps its last space for compactions.
+    pub(in crate::replica) fn store_commit(&self) {
+        let core = self.core.borrow();
+        let (hard_state, persisted) = (core.node.hard_state(), core.node.status().persisted);
+        // The start of a sole voter commits its whole log anyway, and in the other modes no write
+        // should wait for a sync.
+        let is_needed = !core.node.is_sole_voter() && self.config.mode == Mode::Safe;
+        let is_due = (is_needed || self.is_mixed())
+            && self.cluster.commit.is_due(hard_state.commit, persisted)
+            && !self.lifecycle.has_failed();
+        if let Some(wal) = core.wal.as_ref().filter(|wal| is_due && wal.admits_write(0)) {
+            self.cluster.commit.note_stored(hard_state.commit);
+            wal.append(Batch { must_sync: true, ..storage::batch(&[], hard_state) });
+            self.checkpointer.on_append(self.store(wal), BLOCK_BYTES as u64);
+        }
+    }
+
     /// The periodic work between members. Elections need fresh statuses, so they go out at every
     /// tick while there is no leader.
     pub(in crate::replica) fn tick_peers(&self) {
@@ -313,6 +334,11 @@ impl Replica {
         self.cluster.tick_fallout(&self.config, self.view.get(), &self.state(), is_serving);
         if let Some(reason) = self.fallen_out() {
             self.reads.borrow_mut().fail_all(&reason.into());
+        }
+        // A return to etcd would drop the entries above a stale index, so it is worth more writes.
+        let rest = if self.is_mixed() { 1 } else { COMMIT_REST_TICKS };
+        if self.cluster.commit.tick(self.view.get().commit) >= rest {
+            self.store_commit();
         }
         self.tick_mixed();
         self.tick_history(&core);

@@ -11,6 +11,7 @@
 //! | `intake` | whether a follower has the memory for more entries | `inbox` |
 //! | `fallout` | whether a follower is stuck behind its leader | this file |
 //! | `clocks` | whether a peer's wall clock has drifted | this file |
+//! | `commit` | when an idle member stores its commit index | `inbox` |
 //! | `hashes` | which member is corrupt | `inbox` |
 //! | `keyspaces`, `follow` | how all keyspaces keep the same members | `notes` |
 //!
@@ -32,6 +33,7 @@
 mod catch_up;
 mod claims;
 mod clocks;
+mod commit;
 mod disks;
 mod duties;
 mod fallout;
@@ -89,6 +91,7 @@ pub(super) struct Cluster {
     pub(super) health: health::Health,
     pub(super) intake: intake::Intake,
     fallout: fallout::Fallout,
+    pub(super) commit: commit::CommitRecord,
     pub(super) mixed: mixed::Mixed,
     /// The size of the files that are set aside.
     pub(super) set_aside_bytes: Cell<u64>,
@@ -152,6 +155,7 @@ impl Cluster {
             health: health::Health::default(),
             intake: intake::Intake::default(),
             fallout: fallout::Fallout::default(),
+            commit: commit::CommitRecord::default(),
             mixed: mixed::Mixed::default(),
             set_aside_bytes: Cell::new(0),
             peers: RefCell::default(),

@@ -11,7 +11,6 @@
 //! | `roster` | lists what is known about the other members |
 //! | `pace` | keeps this member from proposing faster than etcd applies |
 //! | `alarm` | decides whether a shortage of memory raises NOSPACE |
-//! | `commit` | keeps the commit index on disk up to date, for a return to etcd |
 //! | `requests` | encodes etcd's requests for leases, promotions and the time |
 //! | `lease_checkpoints` | decides which renewals clear etcd's lease checkpoints |
 //! | `reception` | receives etcd's database as a snapshot, and backs off if that fails |
@@ -20,7 +19,6 @@
 //! | `proof` | runs the comparisons, and decides whether this member may serve |
 
 mod alarm;
-mod commit;
 mod comparison;
 mod lease_checkpoints;
 mod pace;
@@ -43,7 +41,6 @@ pub(in crate::replica) struct Mixed {
     /// Counts the hashes that are being computed for peers: each holds a clone.
     hash_requests: Rc<()>,
     proof: proof::Proof,
-    commit: commit::CommitRecord,
     reception: reception::Reception,
     lease_checkpoints: lease_checkpoints::LeaseCheckpoints,
     pub(in crate::replica) window: pace::Window,

@@ -37,9 +37,7 @@ use crate::replica::turn::Core;
 use crate::state::{Command, Member, State, etcd};
 use crate::store::member_record::MemberRecord;
 use crate::store::mixed::{KEYSPACES_REFUSED, LogFormat, is_too_large, replace_member};
-use crate::store::storage;
 use crate::types::MemberId;
-use crate::wal::{BLOCK_BYTES, Batch};
 
 impl Replica {
     /// Whether the log is etcd's, as far as this member has applied it.
@@ -275,12 +273,9 @@ impl Replica {
         !is_futile && may_talk_to_etcd(&self.cluster.record)
     }
 
-    /// The mixed mode's work at each tick: stores the commit index, clears a held alarm, keeps a
-    /// record of each etcd member, and forgets the links to those that have left.
+    /// The mixed mode's work at each tick: clears a held alarm, keeps a record of each etcd member,
+    /// and forgets the links to those that have left.
     pub(in crate::replica) fn tick_mixed(&self) {
-        if self.cluster.mixed.commit.tick(self.view.get().commit) {
-            self.store_commit();
-        }
         self.release_alarm();
         let network = &self.cluster.network;
         for id in network.etcd_peers() {
@@ -289,21 +284,6 @@ impl Replica {
             } else if self.members().is_removed(id) || network.active_since(id).is_none() {
                 network.forget_etcd(id);
             }
-        }
-    }
-
-    /// Writes the commit index to the WAL if that is due, without waiting for the write. It is
-    /// skipped on a full disk, which keeps its last space for compactions.
-    pub(in crate::replica) fn store_commit(&self) {
-        let core = self.core.borrow();
-        let (hard_state, persisted) = (core.node.hard_state(), core.node.status().persisted);
-        let is_due = self.is_mixed()
-            && self.cluster.mixed.commit.is_due(hard_state.commit, persisted)
-            && !self.lifecycle.has_failed();
-        if let Some(wal) = core.wal.as_ref().filter(|wal| is_due && wal.admits_write(0)) {
-            self.cluster.mixed.commit.note_stored(hard_state.commit);
-            wal.append(Batch { must_sync: true, ..storage::batch(&[], hard_state) });
-            self.checkpointer.on_append(self.store(wal), BLOCK_BYTES as u64);
         }
     }
 

@@ -1,8 +1,9 @@
-//! Decides when an idle member of a mixed cluster writes its commit index to the WAL.
+//! Decides when an idle member of a cluster writes its commit index to the WAL.
 //!
 //! The commit index is normally stored with the next entry, so on disk it lags behind after the
-//! last write. etcd's `--force-new-cluster` drops the entries above the stored index, so
-//! `convert --to-etcd` must find that index up to date. This module changes only its own fields.
+//! last write. But a member that restarts without a quorum applies only the entries up to the
+//! stored index, and its snapshot should have them all. And etcd's `--force-new-cluster` drops the
+//! entries above that index, so `convert --to-etcd` must find it up to date.
 //!
 //! Invariant MC1: each index is stored once, in ascending order, and only if its entry is durable
 //! on this member.
@@ -10,16 +11,24 @@
 use std::cell::Cell;
 
 #[derive(Default)]
-pub(super) struct CommitRecord {
+pub(in crate::replica) struct CommitRecord {
     at_last_tick: Cell<u64>,
+    resting_ticks: Cell<u32>,
     stored: Cell<u64>,
 }
 
 impl CommitRecord {
-    /// Returns whether the commit index has not moved for a tick. While it still moves, the next
+    /// Notes the index that the start has found, which need not be stored again.
+    pub(in crate::replica) fn note_loaded(&self, commit: u64) {
+        self.stored.set(commit);
+    }
+
+    /// Returns for how many ticks the commit index has not moved. While it still moves, the next
     /// entry is likely to store it anyway.
-    pub(super) fn tick(&self, commit: u64) -> bool {
-        self.at_last_tick.replace(commit) == commit
+    pub(super) fn tick(&self, commit: u64) -> u32 {
+        let rests = self.at_last_tick.replace(commit) == commit;
+        self.resting_ticks.update(|ticks| if rests { ticks.saturating_add(1) } else { 0 });
+        self.resting_ticks.get()
     }
 
     pub(super) fn is_due(&self, commit: u64, durable: u64) -> bool {
@@ -48,7 +57,11 @@ mod tests {
             (9, 9, true),
         ];
         for (commit, durable, is_due) in ticks {
-            assert_eq!(record.tick(commit) && record.is_due(commit, durable), is_due, "{commit}");
+            assert_eq!(
+                record.tick(commit) > 0 && record.is_due(commit, durable),
+                is_due,
+                "{commit}"
+            );
             if is_due {
                 record.note_stored(commit);
             }
