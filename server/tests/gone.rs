@@ -1,5 +1,6 @@
 //! `member/` is deleted under a running server with password authentication. The server must refuse
-//! writes, stay alive, let root save a snapshot, and leave the restored directory alone.
+//! writes, stay alive, let root save a snapshot, and leave the restored directory alone. If the
+//! directory was only moved and comes back, the server must resume.
 
 use std::io::{Read, Write};
 
@@ -14,14 +15,14 @@ use crate::support::{Call, Harness, Server};
 
 const GONE: &str = "the data directory was deleted or moved; this member takes no more writes";
 
-fn get(server: &Server, path: &str) -> String {
+pub(crate) fn get(server: &Server, path: &str) -> String {
     let (mut socket, mut text) = (server.connect(), String::new());
     write!(socket, "GET {path} HTTP/1.0\r\n\r\n").expect("the server reads");
     socket.read_to_string(&mut text).expect("the server responds");
     text
 }
 
-fn log_in(server: &Server, password: &str) -> Result<String, String> {
+pub(crate) fn log_in(server: &Server, password: &str) -> Result<String, String> {
     let request = json!({"name": "root", "password": password});
     let response = post(server, "auth/authenticate", None, &request)?;
     Ok(response["token"].as_str().expect("a token").to_owned())
@@ -76,6 +77,29 @@ fn a_server_without_its_directory_can_be_saved_and_changes_no_file() {
     let token = log_in(&server, "secret").expect("a login");
     let found = post(&server, "kv/range", Some(&token), &json!({"key": "YQ=="})).expect("a read");
     assert_eq!(found["kvs"][0]["value"], "MQ==");
+}
+
+/// The same process resumes, so its keyspace in `memory` mode keeps its keys.
+#[test]
+fn a_server_resumes_when_its_path_leads_to_the_same_files_again() {
+    let harness = Harness::new("back");
+    let events = "--keyspace=events,listen-client-urls=unix://e.sock,fsync=memory";
+    let mut server = harness.start(&[events]);
+    server.select_socket("e.sock");
+    server.put("event", "kept");
+    server.select_socket("c.sock");
+    server.put("key", "old");
+    harness.shell("mv data elsewhere");
+    assert!(server.read_until(GONE), "it has ended");
+    harness.shell("ln -s elsewhere data");
+    assert!(server.read_until("the data directory is back; this member resumes"), "it has ended");
+    assert!(server.holds("key", "old"));
+    server.put("key", "new");
+    assert!(server.metrics().contains("\nringbolt_directory_gone 0\n"));
+    server.select_socket("e.sock");
+    assert!(server.holds("event", "kept"));
+    drop(server);
+    assert!(harness.start(&[events]).holds("key", "new"));
 }
 
 /// A script swaps `member/` for a copy between two of the server's checks, and the server must

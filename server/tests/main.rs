@@ -23,6 +23,7 @@ mod modes;
 mod nearby;
 mod power_cut;
 mod process;
+mod rescue;
 mod sockets;
 mod spans;
 mod stages;

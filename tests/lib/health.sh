@@ -32,6 +32,8 @@ shows_write_latency() {
 restart_alone() { # as after a power cut
     launch 1
     await_verdict 4 no_quorum 'waiting, down, down' "$ADMIN" status
+    expect_log 1 'serving only snapshots'
+    await_verdict 4 no_quorum 'waiting, down, down' "$ADMIN" status
     kill_members 1
 }
 

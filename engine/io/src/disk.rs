@@ -219,10 +219,7 @@ impl Disk {
         }
     }
 
-    async fn call(&self, call: FsCall) -> io::Result<FsResult> {
-        if let Some(path) = call.changed_path() {
-            self.permit_change(path).await?;
-        }
+    pub(crate) async fn call_unguarded(&self, call: FsCall) -> io::Result<FsResult> {
         match self.io.op(Op::Fs(call)).await {
             Done::Fs(result) => result,
             other => unreachable!("call completed with {other:?}"),
@@ -361,6 +358,18 @@ impl File {
                 Done::Fs(Err(error)) => Err(error),
                 other => unreachable!("links completed with {other:?}"),
             }
+        }
+    }
+
+    /// Whether `path` is proven to lead to this very file.
+    ///
+    /// # Errors
+    /// Any OS error; `NotFound` if nothing is at `path`.
+    pub(crate) async fn is_at(&self, path: &Path) -> io::Result<bool> {
+        let call = FsCall::IsAt { file: self.inner.file, path: path.to_path_buf() };
+        match self.inner.io.disk().call_unguarded(call).await? {
+            FsResult::Bool(is) => Ok(is),
+            other => unreachable!("is_at completed with {other:?}"),
         }
     }
 

@@ -90,7 +90,7 @@ pub enum Op {
 }
 
 /// A file system call other than a read, write or sync. The real drivers run it on a helper thread.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum FsCall {
     /// Opens a file.
     Open {
@@ -140,6 +140,13 @@ pub enum FsCall {
         /// this path, or if ext4 or xfs shows that another file is there.
         path: PathBuf,
     },
+    /// Checks whether a path is proven to lead to an open file, as `FsResult::Bool`.
+    IsAt {
+        /// An open file or directory.
+        file: HandleId,
+        /// Where the file is expected to be.
+        path: PathBuf,
+    },
     /// Tells the kernel how to cache an open file (`posix_fadvise(2)`).
     Advise {
         /// An open file.
@@ -176,6 +183,7 @@ impl FsCall {
         match self {
             FsCall::Lock(file)
             | FsCall::Links { file, .. }
+            | FsCall::IsAt { file, .. }
             | FsCall::Advise { file, .. }
             | FsCall::Truncate { file, .. }
             | FsCall::Allocate { file, .. } => Some(*file),
@@ -183,15 +191,36 @@ impl FsCall {
         }
     }
 
-    /// The path that the call creates, replaces, removes or opens for writing.
-    pub(crate) fn changed_path(&self) -> Option<&Path> {
+    /// The path that the call acts on, unless it acts on an open file.
+    pub(crate) fn path(&self) -> Option<&Path> {
         match self {
-            FsCall::Open { path, how } if how.create || how.write => Some(path),
-            FsCall::CreateDirAll(path)
+            FsCall::Open { path, .. }
+            | FsCall::CreateDirAll(path)
+            | FsCall::ReadDir(path)
             | FsCall::Rename { to: path, .. }
             | FsCall::Remove(path)
-            | FsCall::RemoveDir(path) => Some(path),
+            | FsCall::RemoveDir(path)
+            | FsCall::SyncDir(path)
+            | FsCall::Size(path)
+            | FsCall::AllocatedBytes(path)
+            | FsCall::IsOnlyName(path)
+            | FsCall::FileId(path)
+            | FsCall::Modified(path)
+            | FsCall::FreeBytes(path)
+            | FsCall::FileSystem(path) => Some(path),
             _ => None,
+        }
+    }
+
+    /// Whether the call creates, replaces or removes its path, or opens it for writing.
+    pub(crate) fn is_change(&self) -> bool {
+        match self {
+            FsCall::Open { how, .. } => how.create || how.write,
+            FsCall::CreateDirAll(_)
+            | FsCall::Rename { .. }
+            | FsCall::Remove(_)
+            | FsCall::RemoveDir(_) => true,
+            _ => false,
         }
     }
 }
@@ -199,7 +228,7 @@ impl FsCall {
 /// The value returned by a successful [`FsCall`].
 #[derive(Debug)]
 pub enum FsResult {
-    /// The result of `IsOnlyName`.
+    /// The result of `IsOnlyName` and `IsAt`.
     Bool(bool),
     /// The result of a call that returns no value.
     Unit,

@@ -9,7 +9,7 @@ use std::io::{self, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, ToSocketAddrs, UdpSocket};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, fchown};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -479,18 +479,21 @@ impl AppendFile {
     }
 }
 
-/// Set by `keep_files`.
-static KEEPS_FILES: AtomicBool = AtomicBool::new(false);
+/// The number of keyspaces for which `keep_files` is in effect.
+static KEEPERS: AtomicUsize = AtomicUsize::new(0);
 
-/// From now on, this process neither removes its socket files nor rotates its log. Both may be in a
-/// data directory into which an operator is restoring a store, and no [`crate::Guard`] protects
-/// them.
-pub fn keep_files() {
-    KEEPS_FILES.store(true, Ordering::Relaxed);
+/// Between a call with `true` and its matching call with `false`, this process neither removes its
+/// socket files nor rotates its log. Both may be in a data directory into which an operator is
+/// restoring a store, and no [`crate::Guard`] protects them.
+pub fn keep_files(keeps: bool) {
+    match keeps {
+        true => KEEPERS.fetch_add(1, Ordering::Relaxed),
+        false => KEEPERS.fetch_sub(1, Ordering::Relaxed),
+    };
 }
 
 pub(crate) fn keeps_files() -> bool {
-    KEEPS_FILES.load(Ordering::Relaxed)
+    KEEPERS.load(Ordering::Relaxed) > 0
 }
 
 #[cfg(test)]

@@ -220,7 +220,7 @@ impl Network {
             Frame::Hello(_) if self.peers.borrow().len() > 4 * MEMBERS_MAX => {
                 return Err("too many unknown peers".into());
             }
-            Frame::Hello(hello) => self.check_dialer(hello).await,
+            Frame::Hello(hello) if !self.is_paused.get() => self.check_dialer(hello).await,
             _ => Ok(()),
         };
         let response = match verdict {
@@ -259,6 +259,9 @@ impl Network {
     }
 
     fn response_to(&self, request: &Frame) -> Result<Frame, String> {
+        if self.is_paused.get() {
+            return Ok(Frame::Refusal(Refusal::Later, "the peer is out of service".into(), None));
+        }
         let local = self.local.borrow();
         let Some(local) = local.as_ref() else {
             let refusal = self.absence.get();

@@ -38,7 +38,7 @@ pub use etcd::{ETCD_VERSION, RINGBOLT_FIELD, Response, Routes};
 pub(crate) use handshake::{Obstacle, Unanswered};
 pub use handshake::{query_bytes, refuse_keyspace};
 pub(crate) use loss::{LinkEnd, await_loss};
-pub(crate) use network::{Event, Local, Verdict};
+pub(crate) use network::{Event, Local, Verdict, pause};
 pub use network::{Network, PeerStatus};
 pub use siblings::Note;
 pub(crate) use standing::Standing;

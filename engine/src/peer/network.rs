@@ -10,6 +10,7 @@
 //! - PN2 A peer has a link in this protocol or in etcd's, never in both.
 //! - PN3 `inbox_bytes` is the size of the inbox. If it were too high, the readers would pause for
 //!   ever.
+//! - PN4 A paused network has no link, in either protocol.
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{BTreeMap, VecDeque};
@@ -149,6 +150,8 @@ pub struct Network {
     pub(crate) local: RefCell<Option<Local>>,
     /// The answer to peers while `local` is `None`.
     pub(crate) absence: Cell<Refusal>,
+    /// While this is set, no link is made or accepted. To the peers, that is a partition.
+    pub(crate) is_paused: Cell<bool>,
     pub(crate) siblings: Siblings,
     pub(crate) standing: Cell<Standing>,
     /// Wakes the task that maintains the marker file of a copy, when `standing` or the member list
@@ -179,6 +182,7 @@ impl Network {
             timeouts: Cell::default(),
             local: RefCell::default(),
             absence: Cell::new(Refusal::Later),
+            is_paused: Cell::new(false),
             siblings: Siblings::default(),
             standing: Cell::default(),
             on_standing: Notify::default(),
@@ -259,7 +263,7 @@ impl Network {
                 until_cancelled(unlinked.notified(), check).await;
                 continue;
             }
-            if self.standing.get() == Standing::Unknown {
+            if self.standing.get() == Standing::Unknown || self.is_paused.get() {
                 self.io.sleep(PEER_REDIAL_MAX / 4).await;
                 continue;
             }
@@ -332,8 +336,8 @@ impl Network {
         is_preferred: bool,
     ) -> Option<Rc<Link>> {
         let (id, now) = (hello.sender.member_id, self.io.now());
-        // Check both again, because either may have changed while the response was sent.
-        if self.is_copy() || self.check_run(hello).is_err() {
+        // Check these again, because each may have changed while the response was sent.
+        if self.is_copy() || self.is_paused.get() || self.check_run(hello).is_err() {
             return None;
         }
         if let Some(old) = self.link(id) {
@@ -379,6 +383,7 @@ impl Network {
     ) {
         if link.attach(lane, from.transport.clone()) {
             assert!(!self.is_copy(), "ST1: a marked copy has a link to {id}");
+            assert!(!self.is_paused.get(), "PN4: a link to {id}");
             assert_eq!(self.protocol(id), Protocol::Native, "PN2: {id} has two links");
             self.spawn("peer-write", link.clone().write(lane));
             self.spawn("peer-read", self.clone().read(id, link, lane, from));
@@ -539,4 +544,14 @@ impl Network {
         self.disconnect_all();
         self.tasks.take().iter().for_each(TaskHandle::abort);
     }
+}
+
+/// Closes all links for the reason `error`, and sets `Network::is_paused`.
+pub(crate) fn pause(network: &Network, error: &str) {
+    network.is_paused.set(true);
+    network.offer.take();
+    for peer in network.connected() {
+        network.disconnect(peer, LinkEnd::Rejected, error);
+    }
+    network.etcd_peers().into_iter().for_each(|peer| network.forget_etcd(peer));
 }

@@ -83,7 +83,7 @@ impl Replica {
         form: ExportForm,
         client: &str,
     ) -> Result<Export, ExportError> {
-        self.lifecycle.check_running().map_err(|_| ExportError::Stopped)?;
+        self.lifecycle.is_open().then_some(()).ok_or(ExportError::Stopped)?;
         if !self.state.borrow().is_loaded() {
             return Err(ExportError::Replaced);
         }
@@ -172,7 +172,7 @@ impl Export {
     }
 
     fn check(&self) -> Result<(), ExportError> {
-        self.replica.lifecycle.check_running().map_err(|_| ExportError::Stopped)?;
+        self.replica.lifecycle.is_open().then_some(()).ok_or(ExportError::Stopped)?;
         match self.pin.is_live() {
             true => Ok(()),
             false if self.pin.is_replaced() => Err(ExportError::Replaced),

@@ -1,22 +1,25 @@
-//! Detects that the keyspace's directory was deleted or moved, and tells the operator what to do.
+//! Detects that the keyspace's directory was deleted or moved, and that it is back.
 //!
 //! Writes to an open file still succeed after the file is deleted, so the member would go on
 //! acknowledging writes that a restart loses. But it must not exit either, because its memory may
 //! hold the only copy of the store. So the task `watch_directory` takes it out of service instead:
 //!
 //! ```text
-//! the guard proves the directory gone ─► refuse requests, give up the WAL
-//!   ─► hand over leadership ─► leave the peers ─► serve snapshots until the process is stopped
+//! the guard proves the directory gone ─► refuse requests ─► hand over leadership
+//!   ─► leave the peers ─► serve snapshots ─► the guard proves the same files back ─► rejoin
 //! ```
 //!
-//! Invariants, once the directory is known to be gone:
+//! Meanwhile the guard holds every call on a path in the directory. The WAL and the checkpointer
+//! take that for a disk that hangs, so they simply go on when the directory is back.
+//!
+//! Invariants, while the directory is known to be gone:
 //! - GO1 No WAL write counts as durable, so the member acknowledges no entry and casts no vote.
 //! - GO2 No error makes the replica fail, so the process keeps running and the store can be saved.
 //! - GO3 No file in the keyspace's directories is created, renamed or deleted: see [`Guard`].
 
 use std::cell::OnceCell;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use ringbolt_io::{Guard, Io, shell_word};
@@ -49,8 +52,9 @@ impl DirectoryWatch {
     ///
     /// # Errors
     /// `wal` has failed although the directories exist.
-    pub(super) async fn await_proof(&self, io: &Io, wal: &Wal) -> Result<&Path, Failure> {
+    pub(super) async fn await_proof(&self, io: &Io, wal: &Wal) -> Result<PathBuf, Failure> {
         let Some(guard) = self.guard.get() else { return std::future::pending().await };
+        guard.hold_calls(true);
         loop {
             let failure = wal.failure();
             if let Some(missing) = guard.check(io).await {
@@ -58,6 +62,31 @@ impl DirectoryWatch {
             }
             failure.map_or(Ok(()), Err)?;
             io.timeout(DIRECTORY_CHECK_INTERVAL, guard.found_gone()).await;
+        }
+    }
+
+    /// Waits until the paths lead to the same files again, and lets the held calls go on. It takes
+    /// two checks in a row, because a script may be moving the files back one by one.
+    pub(super) async fn await_return(&self, io: &Io) {
+        let Some(guard) = self.guard.get() else { return };
+        let mut was_back = false;
+        loop {
+            let is_back = guard.is_back().await;
+            if is_back && was_back {
+                return guard.readmit();
+            }
+            was_back = is_back;
+            io.sleep(DIRECTORY_CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Makes calls fail while a directory is gone, because nothing waits for its return any more.
+    /// `wal` is given up if one is gone now.
+    pub(super) fn end(&self, wal: &Wal) {
+        let Some(guard) = self.guard.get() else { return };
+        guard.hold_calls(false);
+        if let Some(missing) = guard.missing() {
+            wal.abandon(&missing);
         }
     }
 }
@@ -68,11 +97,11 @@ pub(super) fn log(config: &ReplicaConfig, missing: &Path, revision: Revision) {
     let file = shell_word(&format!("rescue-{}.db", config.cluster.keyspace));
     let advice = format!(
         "do not stop this process yet, because its memory may be the only copy of the keyspace. \
-         Save a snapshot outside the data directory with: ETCDCTL_ENDPOINTS={url} etcdctl \
-         snapshot save {file} (add your usual flags for TLS and --user). Then stop the process. \
-         If the path now holds a store that you want, start on it. If the directory was only \
-         renamed, put it back. Otherwise replace this member or restore the snapshot, as the \
-         manual's page on troubleshooting shows"
+         If the directory was only renamed or unmounted, put it back, and the member resumes. \
+         Otherwise save a snapshot outside the data directory with: ETCDCTL_ENDPOINTS={url} \
+         etcdctl snapshot save {file} (add your usual flags for TLS and --user). Then stop the \
+         process. If the path now holds a store that you want, start on it. If not, replace this \
+         member or restore the snapshot, as the manual's page on troubleshooting shows"
     );
     tracing::error!(
         keyspace = config.cluster.keyspace,

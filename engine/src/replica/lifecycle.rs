@@ -6,8 +6,9 @@
 //!    └─────fail─────────┴──► Failed (W7: permanent; the process exits)
 //! ```
 //!
-//! In any phase, the replica may find that its directory was deleted or moved. It then accepts only
-//! exports, so that the operator can save the store, and it no longer enters `Failed` (GO2).
+//! In any phase, the replica may find that its directory was deleted or moved. Until it is back,
+//! the replica does not enter `Failed` (GO2). It accepts only exports then, as it does in
+//! `Opening`, so that the operator can save the store.
 
 use std::cell::{Cell, RefCell};
 use std::task::{Poll, Waker};
@@ -31,6 +32,8 @@ pub(super) struct Lifecycle {
     is_past_recovery: Cell<bool>,
     is_gone: Cell<bool>,
     cause: RefCell<Option<String>>,
+    /// The first cause for a failure that arose while the directory was gone.
+    deferred_cause: RefCell<Option<String>>,
     has_log_failed: Cell<bool>,
     bad_entry: RefCell<Option<(RaftIndex, String)>>,
     waiters: RefCell<Vec<Waker>>,
@@ -60,6 +63,15 @@ impl Lifecycle {
         matches!(self.phase.get(), Phase::Opening | Phase::Running)
     }
 
+    pub(super) fn is_opening(&self) -> bool {
+        self.phase.get() == Phase::Opening
+    }
+
+    /// Whether logins must bypass the log.
+    pub(super) fn has_local_logins(&self) -> bool {
+        self.is_opening() || self.is_gone()
+    }
+
     /// Stops accepting requests.
     pub(super) fn close(&self) {
         if self.phase.get() != Phase::Failed {
@@ -73,6 +85,16 @@ impl Lifecycle {
         self.waiters.take().into_iter().for_each(Waker::wake);
     }
 
+    /// Notes that the directory is back, and wakes the callers of `back`. The store is on disk
+    /// again, so a failure that GO2 has deferred takes effect now.
+    pub(super) fn note_back(&self) {
+        self.is_gone.set(false);
+        self.waiters.take().into_iter().for_each(Waker::wake);
+        if let Some(cause) = self.deferred_cause.take() {
+            self.fail(cause);
+        }
+    }
+
     pub(super) fn is_gone(&self) -> bool {
         self.is_gone.get()
     }
@@ -80,7 +102,9 @@ impl Lifecycle {
     /// Fails permanently and wakes the callers of `failed`. Only the first cause is kept.
     pub(super) fn fail(&self, cause: String) {
         if self.is_gone() {
-            return tracing::warn!(cause, "this member keeps running, so that it can be saved");
+            tracing::warn!(cause, "this member keeps running, so that it can be saved");
+            self.deferred_cause.borrow_mut().get_or_insert(cause);
+            return;
         }
         if self.phase.replace(Phase::Failed) == Phase::Failed {
             return;
@@ -116,12 +140,8 @@ impl Lifecycle {
 
     /// Returns an error unless the replica is running and has its directory.
     pub(super) fn check(&self) -> Result<(), Error> {
-        if self.is_gone() { Err(Reason::DirectoryGone.into()) } else { self.check_running() }
-    }
-
-    /// Returns `Stop` unless the replica is running.
-    pub(super) fn check_running(&self) -> Result<(), Error> {
         match self.phase.get() {
+            _ if self.is_gone() => Err(Reason::DirectoryGone.into()),
             Phase::Running => Ok(()),
             Phase::Opening | Phase::Closed | Phase::Failed => Err(Error::Stop),
         }
@@ -143,6 +163,11 @@ impl Lifecycle {
     /// Waits until the directory is gone.
     pub(super) async fn gone(&self) {
         self.wait_for(|| self.is_gone().then_some(())).await;
+    }
+
+    /// Waits until the directory is no longer gone.
+    pub(super) async fn back(&self) {
+        self.wait_for(|| (!self.is_gone()).then_some(())).await;
     }
 
     async fn wait_for<T>(&self, outcome: impl Fn() -> Option<T>) -> T {

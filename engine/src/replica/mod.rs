@@ -256,6 +256,12 @@ pub struct Status {
     /// Whether the data or WAL directory was deleted or moved. The member then refuses all that
     /// needs the log with `DirectoryGone`, and its state stays readable.
     pub is_directory_gone: bool,
+    /// Whether no login can go through the log, because this member is not ready yet or its
+    /// directory is gone. An administrator must still be able to log in and save a snapshot.
+    pub has_local_logins: bool,
+    /// Whether a snapshot is all that this member has to offer for now: it is not ready, and either
+    /// its directory is gone, or it has no leader but holds entries that one has committed.
+    pub is_stranded: bool,
     /// Linearizable reads that timed out without a read index.
     pub read_index_failures: u64,
     /// The highest index known to be committed.
@@ -465,10 +471,10 @@ impl Replica {
     }
 
     /// Issues a simple token without a log entry, and returns its index. Only this member accepts
-    /// it. The caller has verified the password. Allowed only after the data directory was deleted
-    /// or moved, when no entry can be logged.
+    /// it. The caller has verified the password. Allowed only while
+    /// [`Status::has_local_logins`].
     pub fn issue_local_token(&self, user: &str, digest: TokenDigest) -> RaftIndex {
-        assert!(self.lifecycle.is_gone(), "a login bypasses the log only if there is none");
+        assert!(self.lifecycle.has_local_logins(), "a login bypasses the log only if it must");
         self.tokens.borrow_mut().issue_local(user, digest, self.state().applied(), self.io.now())
     }
 
@@ -523,6 +529,7 @@ impl Replica {
         let state = self.state.borrow();
         let (core, proposals) = (self.core.borrow(), self.proposals.borrow());
         let (counters, disk) = (self.cluster.counters.borrow(), self.disk.borrow());
+        let has_store = state.is_loaded() && state.applied_term().0 > open::FIRST_TERM;
         Status {
             cluster_id: self.identity.cluster_id,
             member_id: self.identity.member_id,
@@ -547,6 +554,9 @@ impl Replica {
                 && core.wal.as_ref().and_then(Wal::fault).is_none()
                 && !self.lifecycle.is_gone(),
             is_directory_gone: self.lifecycle.is_gone(),
+            has_local_logins: self.lifecycle.has_local_logins(),
+            is_stranded: self.lifecycle.is_opening()
+                && (self.lifecycle.is_gone() || (has_store && view.leader == 0)),
             read_index_failures: self.reads.borrow().timed_out(),
             is_leader: view.is_leader && view.commit_in_term,
             commit: view.commit,

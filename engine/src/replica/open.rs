@@ -43,7 +43,7 @@ use crate::types::{RaftIndex, Revision, Term};
 use crate::wal::{Failure, Recovered};
 
 /// The term before the first election. As in etcd, the first leader then has term 2.
-const FIRST_TERM: u64 = 1;
+pub(super) const FIRST_TERM: u64 = 1;
 
 /// What `ready` needs to know from `start`.
 pub(super) struct Startup {
@@ -249,8 +249,7 @@ impl Replica {
     }
 
     /// Waits until this member can serve clients: there is a leader, this member has applied what
-    /// was committed before it started, and its attributes are published. The wait also ends
-    /// if the directory is gone. Call it once.
+    /// was committed before it started, and its attributes are published. Call it once.
     ///
     /// # Errors
     /// Why the member cannot serve. Its tasks are stopped then.
@@ -260,19 +259,24 @@ impl Replica {
 
     async fn ready_inspecting(&self, inspect: impl FnOnce(&State)) -> Result<(), OpenError> {
         let Some(Startup { recovered, is_sole_voter }) = self.startup.take() else { return Ok(()) };
-        let become_ready = async {
-            match is_sole_voter {
-                true => self.ready_alone(&recovered, inspect).await?,
-                false => {
-                    let caught_up = until_cancelled(self.removed(), self.ready_in_cluster()).await;
-                    caught_up.unwrap_or(Err(OpenError::Removed))?;
+        let mut inspect = Some(inspect);
+        let result = loop {
+            let become_ready = async {
+                match is_sole_voter {
+                    true => self.ready_alone(&recovered, &mut inspect).await?,
+                    false => {
+                        let caught_up = until_cancelled(self.removed(), self.ready_in_cluster());
+                        caught_up.await.unwrap_or(Err(OpenError::Removed))?;
+                    }
                 }
+                self.await_record().await.map_err(|error| self.startup_error(&error))
+            };
+            match until_cancelled(self.lifecycle.gone(), become_ready).await {
+                Some(result) if !self.lifecycle.is_gone() => break result,
+                // GO2: the start must not fail. Each of its steps can safely be repeated.
+                _ => self.lifecycle.back().await,
             }
-            self.await_record().await.map_err(|error| self.startup_error(&error))
         };
-        // GO2: a member that loses its directory while it waits must let clients save its state.
-        let result = until_cancelled(self.lifecycle.gone(), become_ready).await;
-        let result = result.filter(|_| !self.lifecycle.is_gone()).unwrap_or(Ok(()));
         let Err(error) = result else {
             self.lifecycle.end_recovery();
             self.lifecycle.serve();
@@ -292,7 +296,7 @@ impl Replica {
     async fn ready_alone(
         &self,
         recovered: &Recovered,
-        inspect: impl FnOnce(&State),
+        inspect: &mut Option<impl FnOnce(&State)>,
     ) -> Result<(), OpenError> {
         let wal = self.wal().ok_or_else(|| self.startup_error(&Error::Stop))?;
         // RP6. No client has seen a revision above the ceiling, but a watcher may resume at
@@ -312,7 +316,9 @@ impl Replica {
         wal.reserve_revisions(ceiling_for(first)).await.map_err(failed)?;
         // A barrier: once this no-op is applied, all stored entries are too.
         self.propose_at_open(Command::Nothing).await?;
-        inspect(&self.state.borrow());
+        if let Some(inspect) = inspect.take() {
+            inspect(&self.state.borrow());
+        }
         if let Some(revision) = fence
             && !planted::is(Planted::FenceSkipped)
         {
@@ -396,7 +402,8 @@ impl Replica {
         self.lifecycle.close();
         self.tasks.take().iter().for_each(TaskHandle::abort);
         self.cluster.network.close();
-        drop(self.core.borrow_mut().wal.take());
+        let wal = self.core.borrow_mut().wal.take();
+        wal.inspect(|wal| self.directory.end(wal));
     }
 
     async fn propose_at_open(&self, command: Command) -> Result<(), OpenError> {
@@ -464,6 +471,7 @@ impl Replica {
         let _ = self.io.timeout(self.config.request_timeout(), drain).await;
         self.tasks.take().iter().for_each(TaskHandle::abort);
         self.cluster.network.close();
+        self.wal().inspect(|wal| self.directory.end(wal));
         self.store_commit();
         let wal = self.core.borrow_mut().wal.take();
         if let Some(wal) = wal

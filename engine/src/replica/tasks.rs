@@ -22,7 +22,7 @@ use crate::limits::{
     DIRECTORY_GONE_LOG_INTERVAL, IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK,
     MEMORY_PEAK_INTERVAL,
 };
-use crate::peer::frame::Room;
+use crate::peer::{self, frame::Room};
 use crate::state::quota::adds_data;
 use crate::store::storage::ceiling_for;
 
@@ -42,8 +42,6 @@ impl Replica {
             io.spawn("replica-directory", self.clone().watch_directory()),
         ];
         self.tasks.borrow_mut().extend(tasks);
-        // The tasks below are spawned on the peer network, so that they also end when the network
-        // is closed because the data directory is gone.
         let network = &self.cluster.network;
         network.spawn("replica-leases", self.clone().revoke_expired_leases());
         network.spawn("replica-checkpoints", self.clone().write_checkpoints());
@@ -63,48 +61,53 @@ impl Replica {
         }
     }
 
-    /// Takes the member out of service when its directory is gone. See `gone`.
+    /// Takes the member out of service for as long as its directory is gone. See `gone`.
     async fn watch_directory(self: Rc<Self>) {
         let Some(wal) = self.wal() else { return };
-        let missing = match self.directory.await_proof(&self.io, &wal).await {
-            _ if self.lifecycle.has_failed() => return,
-            Ok(missing) => missing,
-            Err(failure) => {
-                self.lifecycle.fail_in_log(failure.to_string());
-                return self.stop(failure.to_string());
-            }
-        };
-        let log = || gone::log(&self.config, missing, self.state().mvcc.revision());
+        let (keyspace, network) = (&self.config.cluster.keyspace, &self.cluster.network);
         let refuse_pending = || {
             self.proposals.borrow_mut().fail_all(&Reason::DirectoryGone.into());
             self.reads.borrow_mut().fail_all(&Reason::DirectoryGone.into());
             self.signals.turn.notify();
         };
-        self.lifecycle.note_gone();
-        (self.config.on_directory_gone)();
-        wal.abandon(missing);
-        refuse_pending();
-        log();
-        if let Some(successor) = self.hand_over().await {
-            let keyspace = &self.config.cluster.keyspace;
-            tracing::info!(keyspace, "successor-id" = %successor, "handed over leadership");
-        }
-        // To its peers, the member is dead from here on. That needs no support from etcd or from an
-        // earlier release, and no leader can send a snapshot that would replace the state.
-        self.cluster.network.close();
-        // Drop the remaining messages, or they would make this member follow a leader again.
-        while self.cluster.network.pop_if(|_| true).is_some() {}
-        {
-            let Core { node, snapshot_offer, .. } = &mut *self.core.borrow_mut();
-            *snapshot_offer = None;
-            node.retire();
-            node.step_down();
-            node.report_lost(node.status().leader);
-        }
-        refuse_pending();
-        loop {
-            self.io.sleep(DIRECTORY_GONE_LOG_INTERVAL).await;
+        while !self.lifecycle.has_failed() {
+            let missing = match self.directory.await_proof(&self.io, &wal).await {
+                _ if self.lifecycle.has_failed() => return,
+                Ok(missing) => missing,
+                Err(failure) => {
+                    self.lifecycle.fail_in_log(failure.to_string());
+                    return self.stop(failure.to_string());
+                }
+            };
+            let log = || gone::log(&self.config, &missing, self.state().mvcc.revision());
+            self.lifecycle.note_gone();
+            (self.config.on_directory_gone)(true);
+            refuse_pending();
             log();
+            if let Some(successor) = self.hand_over().await {
+                tracing::info!(keyspace, "successor-id" = %successor, "handed over leadership");
+            }
+            // To its peers, the member is cut off from here on. That needs no support from etcd or
+            // from an earlier release, and no leader can offer a snapshot to replace the state.
+            peer::pause(network, "the data directory was deleted or moved");
+            forget_leader(&self.core, &self.signals.turn);
+            refuse_pending();
+
+            let mut back = std::pin::pin!(self.directory.await_return(&self.io));
+            while self.io.timeout(DIRECTORY_GONE_LOG_INTERVAL, &mut back).await.is_none() {
+                log();
+            }
+
+            tracing::info!(keyspace, "the data directory is back; this member resumes");
+            {
+                let Core { node, campaign, .. } = &mut *self.core.borrow_mut();
+                node.set_retired(false);
+                *campaign = node.is_sole_voter();
+            }
+            network.is_paused.set(false);
+            (self.config.on_directory_gone)(false);
+            self.lifecycle.note_back();
+            self.signals.turn.notify();
         }
     }
 
@@ -136,6 +139,10 @@ impl Replica {
             let start = self.io.now();
             self.io.sleep(wait).await;
             if self.lifecycle.is_gone() {
+                // A message that arrived before the pause may have named a leader since.
+                if self.cluster.network.is_paused.get() && self.has_leader() {
+                    forget_leader(&self.core, &self.signals.turn);
+                }
                 self.tell_siblings();
                 continue;
             }
@@ -341,4 +348,13 @@ async fn checkpoint_after_shrinking(replica: Rc<Replica>) {
             checkpointer.renew();
         }
     }
+}
+
+/// Keeps a member without its directory from leading, following or campaigning.
+fn forget_leader(core: &RefCell<Core>, turn: &Notify) {
+    let node = &mut core.borrow_mut().node;
+    node.set_retired(true);
+    node.step_down();
+    node.report_lost(node.status().leader);
+    turn.notify();
 }

@@ -135,9 +135,9 @@ pub struct ReplicaConfig {
     pub raft_log_bytes_max: u64,
     /// Whether the old state is unloaded for each snapshot, and not only where memory is short.
     pub always_unloads: bool,
-    /// Called when the directory is found deleted or moved, so that the caller can deal with the
-    /// files that it manages itself.
-    pub on_directory_gone: fn(),
+    /// Called with `true` when the directory is found deleted or moved, and with `false` when it is
+    /// back, so that the caller can deal with the files that it manages itself.
+    pub on_directory_gone: fn(bool),
     /// For the simulation: entries are applied one key at a time, and each such step takes this
     /// long.
     pub slow_slices: Option<Duration>,
@@ -205,7 +205,7 @@ impl ReplicaConfig {
             wal: None,
             raft_log_bytes_max: crate::limits::RAFT_LOG_BYTES_MAX,
             always_unloads: false,
-            on_directory_gone: || (),
+            on_directory_gone: |_| (),
             slow_slices: None,
             cluster: ClusterConfig::default(),
         }

@@ -135,6 +135,9 @@ pub fn ask(
     let fail = |kind, text: &str| tell(Answer::Status(Err(Failure { kind, text: text.into() })));
     let first_token = if matches!(trust, Trust::Stranger(_)) { "" } else { &token };
     let (mut client, mut status) = Client::connect(endpoint.clone(), settings, first_token.into());
+    if stays_silent(endpoint, &status, patience) {
+        return tell(Answer::Status(Err(Failure::silent(patience))));
+    }
     if let Trust::Stranger(ids) = trust
         && status.as_ref().is_err_and(wants_login)
         && !matches!(settings.login, Login::Nothing)
@@ -189,6 +192,23 @@ pub fn ask(
     {
         fail(FailureKind::Denied, &client.explain(&error));
     }
+}
+
+/// Whether the member has had no leader since its start, and answers only for the sake of a
+/// snapshot. It gives neither a member list nor metrics, so this waits for `patience` as if it had
+/// not answered at all. The observer turns to the peer URL meanwhile.
+fn stays_silent(
+    endpoint: &Endpoint,
+    status: &io::Result<StatusResponse>,
+    patience: Duration,
+) -> bool {
+    let is_unavailable = |error: io::Error| error.to_string().ends_with("HTTP 503");
+    let is_starting = status.as_ref().map_or_else(wants_login, |status| status.leader == 0)
+        && http_get(endpoint, "/version", patience).is_err_and(is_unavailable);
+    if is_starting {
+        std::thread::sleep(patience);
+    }
+    is_starting
 }
 
 /// Whether this member list comes from etcd's gRPC proxy, which answers `MemberList` by itself and

@@ -85,7 +85,7 @@ impl Drop for EarlyProbes {
 }
 
 /// The process is alive, and can say nothing else yet.
-struct Starting;
+pub struct Starting;
 
 impl Handler for Starting {
     async fn handle(&self, request: &Request) -> Response {

@@ -4,13 +4,14 @@
 //! start the replica ─► serve metrics and peer HTTP ─► wait for a leader ─► serve clients
 //! ```
 //! The wait has no limit, and liveness probes must succeed during it. While the replica starts,
-//! `early_probes` answers them.
+//! `early_probes` answers them. If the wait is long, `rescue` serves snapshots.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use ringbolt_engine::replica::{OpenError, Replica, ReplicaConfig};
+use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{TaskHandle, process};
 
 use super::bind::BoundListener;
@@ -22,7 +23,7 @@ use super::replica::replica_config;
 use super::shard::Shard;
 use super::sockets::Sockets;
 use super::summary::Serving;
-use super::{Report, events, fullness_log, reset, signals, startup_log};
+use super::{Report, events, fullness_log, rescue, reset, signals, startup_log};
 use crate::api::metrics::Metrics;
 use crate::disk::data_dir::wal_dir;
 use crate::log;
@@ -139,7 +140,9 @@ async fn start_and_serve(
     shard.report(Report::Started);
     running.serve_admin(shard, &contexts, metrics_port);
 
-    if let Err(error) = replica.ready().await {
+    let client_port: Vec<_> = sockets.client.into_iter().map(Rc::new).collect();
+    let rescue = rescue::serve(shard, &running, &client_port, &contexts.client);
+    if let Some(Err(error)) = until_cancelled(rescue, replica.ready()).await {
         // The replica has stopped itself. Closing it would write to a WAL that may have failed.
         shard.running.borrow_mut().retain(|other| other.index != index);
         running.tasks.take().iter().for_each(TaskHandle::abort);
@@ -152,8 +155,8 @@ async fn start_and_serve(
     for handoffs in &shard.handoffs {
         remote.push(connect_shard(io, &contexts, index, handoffs).await);
     }
-    startup_log::ready(&sockets.client, &sockets.http, config);
-    running.listen(shard, sockets.client, &contexts.client, &remote, 0);
+    startup_log::ready(&client_port, &sockets.http, config);
+    running.listen(shard, client_port, &contexts.client, &remote, 0);
     running.listen(shard, sockets.http, &contexts.http, &[], 0);
     Ok(Serving {
         index,
@@ -255,7 +258,7 @@ impl RunningKeyspace {
     }
 
     /// Places connections on this shard and on `remote`, up to `extra` beyond the clients' limit.
-    fn placement(&self, shard: &Shard, remote: &[RemoteShard], extra: usize) -> Placement {
+    pub fn placement(&self, shard: &Shard, remote: &[RemoteShard], extra: usize) -> Placement {
         let config = &shard.settings.config;
         let files = process::open_files_limit();
         let open_max = connections_max(files, config.keyspaces.len(), super::shard_count(config));

@@ -25,6 +25,14 @@ pub const ADMIN_BUDGET_BYTES: usize = 4 * 1024 * 1024;
 /// How long a probe of the metrics port waits for the replica before it is told that the member is
 /// starting. Most starts are faster, and their first probes get the real result.
 pub const EARLY_PROBES_DELAY: Duration = Duration::from_secs(2);
+/// How long a starting member must lack a leader before it serves snapshots. A member of a working
+/// cluster finds its leader much sooner, so its clients never meet a port that refuses their calls.
+pub const RESCUE_DELAY: Duration = Duration::from_secs(10);
+/// How often a starting member checks whether it has a leader.
+pub const RESCUE_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long such a member holds any other call before it refuses it. etcd's Go client gives up
+/// after 100 attempts, which must not be used up while a whole cluster is starting.
+pub const RESCUE_HOLD_TIME: Duration = Duration::from_secs(1);
 /// How often a start checks whether another process has given up the data directory.
 pub const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a starting server logs that it still waits for the lock on the data directory. A

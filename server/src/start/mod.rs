@@ -26,6 +26,7 @@ mod limits;
 mod listen;
 mod ports;
 mod replica;
+mod rescue;
 mod reset;
 mod shard;
 mod signals;

@@ -11,6 +11,8 @@
 //! etcd's `ignored streaming request; ID mismatch` is never logged: Bitnami's script deletes the
 //! data directory for it, although a stale DNS record can cause it.
 
+use std::rc::Rc;
+
 use ringbolt_engine::replica::Replica;
 use ringbolt_engine::store::FORCED_FILE;
 use serde_json::Value;
@@ -191,7 +193,7 @@ pub fn published(config: &Config, keyspace: &Keyspace, replica: &Replica) {
 }
 
 /// Logs that the client listeners are accepting connections.
-pub fn ready(clients: &[BoundListener], http: &[BoundListener], config: &Config) {
+pub fn ready(clients: &[Rc<BoundListener>], http: &[BoundListener], config: &Config) {
     for _ in clients {
         log::info("ready to serve client requests", vec![]);
     }
@@ -200,7 +202,7 @@ pub fn ready(clients: &[BoundListener], http: &[BoundListener], config: &Config)
     let traffic = if config.listen_client_http_urls.is_empty() { "grpc+http" } else { "grpc" };
     // Only the log can tell which port the kernel has chosen for an HTTP listener.
     let http = http.iter().filter(|bound| bound.has_chosen_port).map(|bound| (bound, "http"));
-    for (bound, traffic) in clients.iter().map(|bound| (bound, traffic)).chain(http) {
+    for (bound, traffic) in clients.iter().map(|bound| (&**bound, traffic)).chain(http) {
         let fields = vec![("traffic", traffic.into()), ("address", bound.url.address().into())];
         let text = match bound.url.is_tls() {
             true => "serving client traffic securely",

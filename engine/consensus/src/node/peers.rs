@@ -300,8 +300,8 @@ impl Node {
         }
     }
 
-    /// Keeps this member from ever campaigning again, because it is about to stop.
-    pub fn retire(&mut self) {
-        self.is_retired = true;
+    /// A retired member does not campaign, because it is about to stop or cannot store anything.
+    pub fn set_retired(&mut self, is_retired: bool) {
+        self.is_retired = is_retired;
     }
 }

@@ -440,6 +440,7 @@ impl DiskOp {
                     | FsCall::FileSystem(_)
                     | FsCall::Lock(_)
                     | FsCall::Links { .. }
+                    | FsCall::IsAt { .. }
                     | FsCall::Advise { .. }
             ),
             _ => false,

@@ -82,6 +82,7 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
             Ok(FsOutcome::Unit)
         }
         FsCall::Links { path, .. } => links(require_file(file)?, path).map(FsOutcome::Bytes),
+        FsCall::IsAt { path, .. } => is_at(require_file(file)?, path).map(FsOutcome::Bool),
         FsCall::Advise { advice, .. } => {
             let advice = match advice {
                 Advice::Evict => rustix::fs::Advice::DontNeed,
@@ -171,6 +172,14 @@ fn links(file: &SharedFile, path: &Path) -> io::Result<u64> {
     }
     #[allow(clippy::useless_conversion, reason = "the width depends on the architecture")]
     Ok(found.st_nlink.into())
+}
+
+/// No other file can get the device and inode numbers of a file that is open. FUSE is the
+/// exception, because its server may derive the inode number from the path.
+fn is_at(file: &SharedFile, path: &Path) -> io::Result<bool> {
+    let (named, open) = (rustix::fs::stat(path)?, rustix::fs::fstat(file)?);
+    let is_same = (named.st_dev, named.st_ino) == (open.st_dev, open.st_ino);
+    Ok(is_same && open.st_nlink > 0 && !file_systems::is_fuse(path))
 }
 
 fn modified(path: &Path) -> io::Result<u64> {

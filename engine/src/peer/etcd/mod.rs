@@ -174,7 +174,8 @@ impl Network {
             return Some(link);
         }
         let is_full = self.etcd.links.borrow().len() >= 4 * MEMBERS_MAX;
-        if is_full || !self.admits_etcd() || self.has_link(peer) || self.is_copy() {
+        let is_cut_off = self.is_copy() || self.is_paused.get();
+        if is_full || !self.admits_etcd() || self.has_link(peer) || is_cut_off {
             return None;
         }
         let link = Rc::new(EtcdLink::default());

@@ -155,7 +155,7 @@ impl Replica {
         if self.view.get().sole_voter {
             return None;
         }
-        self.core.borrow_mut().node.retire();
+        self.core.borrow_mut().node.set_retired(true);
         let successor = self.fittest(&self.core.borrow())?;
         self.transfer(successor, self.config.election_timeout()).await.then_some(successor)
     }

@@ -134,6 +134,11 @@ impl Cluster {
         self.replicas.borrow()[member].is_some()
     }
 
+    /// Lets `replica` and `run` reach a member that is not ready.
+    pub(super) fn expose(&self, member: usize) {
+        self.replicas.borrow_mut()[member] = self.started.borrow()[member].upgrade();
+    }
+
     pub(super) fn replica(&self, member: usize) -> Rc<Replica> {
         self.replicas.borrow()[member].clone().expect("the member is ready")
     }

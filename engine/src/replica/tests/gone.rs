@@ -1,5 +1,6 @@
 //! The data or WAL directory is deleted or moved under a running member. The member must stop
-//! acknowledging, stay alive with a state that can be saved, and leave the path alone.
+//! acknowledging, stay alive with a state that can be saved, and leave the path alone. It resumes
+//! if the same files come back.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -148,6 +149,99 @@ fn a_moved_directory_keeps_every_acknowledged_write() {
     cluster.propose(0, put("a", "2")).expect("it serves again");
 }
 
+fn move_all(cluster: &mut Cluster, members: usize, from: &str, to: &str) {
+    for member in 0..members {
+        cluster.world.move_tree(MachineId(member), Path::new(from), Path::new(to));
+    }
+}
+
+/// The path goes missing at many points in the life of segments, reserves and checkpoints, and
+/// several times in the life of a process. A restart then finds every acknowledged write.
+#[test]
+fn a_busy_member_resumes_when_its_files_are_back() {
+    for (mode, has_wal_directory, path) in [
+        (Mode::Safe, false, "/data"),
+        (Mode::Safe, true, "/data"),
+        (Mode::Safe, true, "/wal"),
+        (Mode::NoFsync, false, "/data"),
+    ] {
+        let mut cluster = single(mode, has_wal_directory);
+        let replica = cluster.replica(0);
+        for step in 0..10 {
+            let writer = write_until_refused(replica.clone());
+            replica.io.spawn("writer", async move { assert_eq!(writer.await, GONE) });
+            cluster.world.run_for(Duration::from_millis(7) * step);
+            move_all(&mut cluster, 1, path, "/old");
+            cluster.world.run_for(SECOND * (2 + step));
+            assert_out_of_service(&mut cluster, 0);
+            move_all(&mut cluster, 1, "/old", path);
+            cluster.world.run_for(3 * SECOND);
+            cluster.propose(0, put("b", &step.to_string())).expect("it serves again");
+        }
+        drop(replica);
+        cluster.kill(0);
+        cluster.start(0);
+        cluster.world.run_for(20 * SECOND);
+        assert_eq!(value(&cluster.replica(0), "b").as_deref(), Some("9"), "{mode:?}, {path}");
+    }
+}
+
+#[test]
+fn members_rejoin_when_their_files_are_back() {
+    for count in 1..=3 {
+        let mut cluster = Cluster::new(Mode::Safe);
+        cluster.propose(0, put("a", "1")).expect("it serves");
+        move_all(&mut cluster, count, "/data", "/old");
+        cluster.world.run_for(10 * SECOND);
+        (0..count).for_each(|member| assert_out_of_service(&mut cluster, member));
+        if count == 1 {
+            cluster.propose(1, put("a", "2")).expect("the others serve");
+        }
+        move_all(&mut cluster, count, "/old", "/data");
+        cluster.world.run_for(10 * SECOND);
+        for member in 0..3 {
+            cluster.propose(member, put("b", "1")).expect("it serves again");
+            let expected = if count == 1 { "2" } else { "1" };
+            assert_eq!(value(&cluster.replica(member), "a").as_deref(), Some(expected));
+        }
+    }
+}
+
+/// G3: a copy has the same names and bytes, but the member's open files are the originals.
+#[test]
+fn a_member_does_not_resume_on_a_copy() {
+    let mut cluster = single(Mode::Safe, false);
+    move_all(&mut cluster, 1, "/data", "/old");
+    cluster.world.run_for(3 * SECOND);
+    cluster.world.make_dir(FIRST, Path::new("/data"));
+    for (path, bytes) in files(&cluster.world, "/old") {
+        let name = path.file_name().expect("a name");
+        cluster.world.make_file(FIRST, &Path::new("/data").join(name), &bytes);
+    }
+    cluster.world.run_for(30 * SECOND);
+    assert_out_of_service(&mut cluster, 0);
+    delete(&mut cluster, 0);
+    move_all(&mut cluster, 1, "/old", "/data");
+    cluster.world.run_for(3 * SECOND);
+    cluster.propose(0, put("a", "2")).expect("it serves on the originals");
+}
+
+#[test]
+fn a_start_goes_on_when_the_files_are_back() {
+    let mut cluster = Cluster::new(Mode::Safe);
+    (0..3).for_each(|member| cluster.kill(member));
+    cluster.start(0);
+    cluster.world.run_for(5 * SECOND);
+    move_all(&mut cluster, 1, "/data", "/old");
+    cluster.world.run_for(5 * SECOND);
+    move_all(&mut cluster, 1, "/old", "/data");
+    cluster.world.run_for(5 * SECOND);
+    assert!(!cluster.is_ready(0), "it still lacks a quorum");
+    cluster.start(1);
+    cluster.world.run_for(10 * SECOND);
+    cluster.propose(0, put("a", "1")).expect("it serves");
+}
+
 /// G1: an error, a hung call, a file system without link counts and one ENOENT prove nothing.
 #[test]
 fn a_member_acts_only_on_proof() {
@@ -241,6 +335,7 @@ fn a_member_that_waits_for_a_quorum_can_be_saved() {
     cluster.start(0);
     cluster.world.run_for(20 * SECOND);
     assert!(!cluster.is_ready(0));
+    cluster.expose(0);
     delete(&mut cluster, 0);
     cluster.world.run_for(3 * SECOND);
     assert_out_of_service(&mut cluster, 0);

@@ -155,7 +155,7 @@ fn a_hung_leader_steps_down_if_its_successor_does_not_campaign() {
     let mut cluster = Cluster::new(Mode::Safe);
     let [hung, one, two] = cluster.roles();
     for member in [one, two] {
-        cluster.replica(member).core.borrow_mut().node.retire();
+        cluster.replica(member).core.borrow_mut().node.set_retired(true);
     }
     slow_down(&mut cluster, hung, Some(30 * SECOND));
     cluster.propose(one, put("a", "1")).expect("written");

@@ -101,11 +101,10 @@ impl Credentials<'_> {
 
 fn verify_token(keyspace: &Keyspace, state: &State, token: &str) -> Result<Principal, Status> {
     let invalid = || Status::new(Code::Unauthenticated, "etcdserver: invalid auth token");
-    // A member whose data directory has been deleted issues simple tokens, whatever `--auth-token`
-    // says, so it must accept them too.
+    // A local login issues a simple token, whatever `--auth-token` says.
     let is_local = keyspace.authenticator.jwt.is_some()
         && simple::parse(token).is_some()
-        && keyspace.replica.status().is_directory_gone;
+        && keyspace.replica.status().has_local_logins;
     if let Some(verifier) = keyspace.authenticator.jwt.as_ref().filter(|_| !is_local) {
         let login = verifier.borrow_mut().verify(token, keyspace.unix_time_s());
         return login.ok_or_else(invalid)?.principal(state).map_err(|outdated| match outdated {

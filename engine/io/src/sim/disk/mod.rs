@@ -323,6 +323,22 @@ impl FileSystem {
         Ok(FsResult::Bytes(if self.faults.no_link_counts { 0 } else { count as u64 }))
     }
 
+    /// The id is a hash of the path, so that a test can replace a file with damaged bytes without
+    /// it being taken for a copy.
+    fn file_id(path: &Path) -> u64 {
+        let bytes = path.as_os_str().as_encoded_bytes().iter();
+        bytes.fold(1, |id, it| id.wrapping_mul(257) ^ u64::from(*it))
+    }
+
+    fn is_at(&self, handle: HandleId, path: &Path) -> io::Result<bool> {
+        let inode = self.open[&handle].inode;
+        match &self.inodes[&inode].directory {
+            // Directories have no identity here, so any directory at the path passes.
+            Some(_) => self.namespace.list(path).map(|_| true),
+            None => Ok(self.namespace.file(path)? == inode),
+        }
+    }
+
     /// Returns the file's cached contents, or `None` if it does not exist.
     pub(super) fn read_file(&self, path: &Path) -> Option<Vec<u8>> {
         let inode = self.namespace.file(path).ok()?;
@@ -580,12 +596,7 @@ impl FileSystem {
                 Ok(FsResult::Bytes(self.inodes[&inode].content.allocated_bytes()))
             }
             FsCall::IsOnlyName(path) => self.namespace.is_only_name(path).map(FsResult::Bool),
-            // The id is a hash of the path, so that a test can replace a file with damaged bytes
-            // without it being taken for a copy.
-            FsCall::FileId(path) => {
-                let bytes = path.as_os_str().as_encoded_bytes().iter();
-                Ok(FsResult::Bytes(bytes.fold(1, |id, it| id.wrapping_mul(257) ^ u64::from(*it))))
-            }
+            FsCall::FileId(path) => Ok(FsResult::Bytes(Self::file_id(path))),
             FsCall::Modified(path) => {
                 Ok(FsResult::Bytes(self.inodes[&self.namespace.file(path)?].modified_nanos))
             }
@@ -600,6 +611,7 @@ impl FileSystem {
             }
             FsCall::Lock(handle) => self.lock(*handle),
             FsCall::Links { file, path } => self.links(*file, path),
+            FsCall::IsAt { file, path } => self.is_at(*file, path).map(FsResult::Bool),
             FsCall::Advise { file, advice } => Ok(self.advise(*file, *advice)),
             FsCall::Truncate { file, size } => {
                 assert!(self.open[file].how.write, "a truncate through a file opened to read");

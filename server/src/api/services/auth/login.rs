@@ -34,9 +34,7 @@ pub(super) async fn authenticate(
     })?;
     let mut verified = None;
     loop {
-        // A member whose data directory has been deleted skips the read barrier, because it must
-        // still let an administrator log in and save a snapshot.
-        if !keyspace.replica.status().is_directory_gone {
+        if !keyspace.replica.status().has_local_logins {
             read_barrier(keyspace, call).await?;
         }
         let (hash, revision) = stored_hash(keyspace, call, &name)?;
@@ -77,9 +75,9 @@ async fn issue(
     let user = user.to_owned();
     match keyspace.settings.auth.tokens.clone() {
         Tokens::None => Err(failed(keyspace, call, Some(&user), wrong_password())),
-        // A member whose data directory has been deleted issues a token that only it knows, and
-        // never a JWT: the password may have changed since, and other members would accept a JWT.
-        _ if keyspace.replica.status().is_directory_gone => {
+        // Without a read barrier, the member issues a token that only it knows, and never a JWT:
+        // the password may have changed since, and other members would accept a JWT.
+        _ if keyspace.replica.status().has_local_logins => {
             let secret = generate_secret()?;
             let index = keyspace.replica.issue_local_token(&user, secret.digest());
             Ok(Some(secret.into_token(index)))
