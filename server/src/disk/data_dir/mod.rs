@@ -71,6 +71,7 @@ pub mod nearby;
 pub mod offline;
 pub mod owner;
 pub mod pairing;
+pub mod reset;
 pub mod staging;
 pub mod teardown;
 #[cfg(test)]
