@@ -199,6 +199,7 @@ fn damaged_records_are_replaced_on_request() {
 #[test]
 fn an_interrupted_first_start_can_be_repeated() {
     let steps = [
+        "rm -r data/member/started data/member/wal",
         "cd data/member/keyspaces/default && mv wal-dir wal-dir.pending && rm -f *.reserve",
         "rm data/member/*/default/members && cd wal/default && rm mark *.wal \
          && head -c 8192 /dev/zero > 00000001.wal",

@@ -118,7 +118,7 @@ fn siblings_and_stores_that_were_moved_aside_stop_no_start() {
         "mv data default.etcd",
         "mv data/member data/member.bak",
         "mkdir data/set-aside-1 && mv data/member data/set-aside-1",
-        "cd data/member/keyspaces && mv default default.old",
+        "cd data/member/keyspaces && mv default default.old && rm ../started",
     ] {
         harness.shell(aside);
         let server = harness.start(&[]);

@@ -53,11 +53,12 @@ fn recover(harness: &Harness, flags: &[&str], cause: &str) {
     follow(harness, &refusal(harness, flags, cause));
 }
 
-/// Moves away what the refusal of a start names.
-fn move_away(harness: &Harness, flags: &[&str], cause: &str) {
+/// Moves away what the refusal of a start names, and returns that refusal.
+fn move_away(harness: &Harness, flags: &[&str], cause: &str) -> String {
     let error = refusal(harness, flags, cause);
     let path = error.rsplit_once("move ").and_then(|(_, rest)| rest.split_once(" away"));
     harness.shell(&format!("mv {} $(mktemp -d -p .)", path.expect("a path").0));
+    error
 }
 
 fn assert_fenced(server: &Server) {
@@ -225,7 +226,7 @@ fn each_keyspace_of_a_dead_disk_gets_its_own_step() {
     harness.shell("rm -r wal");
     let text = harness.recover(DEFAULT).1;
     assert!(text.contains("mount it") && text.contains("There is no checkpoint"), "{text}");
-    move_away(&harness, &flags, "keyspace default");
+    follow(&harness, &move_away(&harness, &flags, "keyspace default"));
     recover(&harness, &flags, "keyspace events");
     let mut server = harness.start(&flags);
     server.select_socket("e.sock");

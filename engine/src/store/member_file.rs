@@ -257,6 +257,12 @@ impl MemberFile {
     }
 }
 
+/// The member list in `bytes`, if they are an intact file `members`.
+#[must_use]
+pub fn listed_members(bytes: &[u8]) -> Option<Members> {
+    MemberFile::decode(bytes).ok().map(|file| file.members)
+}
+
 /// Whether `bytes` are an intact file `members` that lists no other member.
 #[must_use]
 pub fn lists_no_peer(bytes: &[u8]) -> bool {

@@ -75,7 +75,7 @@ pub(crate) mod storage;
 
 pub use follow::ACCEPT_LOSS_FILE;
 pub use marker::{COPY_FILE, FORCED_FILE};
-pub use member_file::{MEMBER_FILE, lists_no_peer};
+pub use member_file::{MEMBER_FILE, listed_members, lists_no_peer};
 pub use mixed::{KEYSPACES_REFUSED, MixedRecord};
 pub use offline::{NewStore, OfflineStore, StorePaths};
 pub use repair::{LossReport, accept_loss, preview_loss, read_surviving};

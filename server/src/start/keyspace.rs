@@ -25,7 +25,7 @@ use super::sockets::Sockets;
 use super::summary::Serving;
 use super::{Report, events, fullness_log, rescue, signals, startup_log};
 use crate::api::metrics::Metrics;
-use crate::disk::data_dir::{reset, wal_dir};
+use crate::disk::data_dir::{reset, started, wal_dir};
 use crate::log;
 use crate::process::fatal::{self, FatalError};
 use crate::relay::{Home, Placement, RemoteShard};
@@ -123,7 +123,9 @@ async fn start_and_serve(
     metrics.observe(&replica, config.warning_apply_duration);
     startup_log::started(config, keyspace, &replica, &sockets.endpoints);
     if index == DEFAULT_INDEX {
-        reset::warn_of_other_members(config, &shard.settings.bootstrap, &replica.members());
+        // Blocks the shard for a few syncs, once per store.
+        started::record(config);
+        reset::warn_of_other_members(config, &replica.members());
     }
     let contexts = port_contexts(io, &shard.settings, keyspace, &replica, &metrics);
     let running = Rc::new(RunningKeyspace {

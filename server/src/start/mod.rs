@@ -56,7 +56,7 @@ use crate::config::prefix_limit;
 use crate::config::{Config, validate};
 use crate::disk::convert::Conversion;
 use crate::disk::data_dir::claim::{self, DirectoryClaim};
-use crate::disk::data_dir::{self, DirectoryState, nearby, reset, wal_dir};
+use crate::disk::data_dir::{self, DirectoryState, nearby, wal_dir};
 use crate::log;
 use crate::net::handshake::Handshakes;
 use crate::net::tls::Tls;
@@ -274,9 +274,6 @@ fn prepare(config: &Config) -> Result<DirectoryState, Refusal> {
     nearby::check(config, found)?;
     for notice in &notices {
         log::write(notice);
-    }
-    if found == DirectoryState::Member {
-        reset::warn_of_signs(config);
     }
     let mut fields = fields();
     fields.push(("dir-type", found.as_str().into()));

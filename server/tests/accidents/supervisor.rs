@@ -54,3 +54,10 @@ fn a_start_that_lacks_the_volume_of_its_wal_is_repeated() {
     harness.shell("mv wal volume && mkdir wal");
     assert!(is_repeated(&harness, &flags));
 }
+
+#[test]
+fn a_start_that_lacks_the_volume_of_its_keyspaces_is_repeated() {
+    let harness = with_store("late-keyspaces");
+    harness.shell("mv data/member/keyspaces volume && mkdir data/member/keyspaces");
+    assert!(is_repeated(&harness, &[]));
+}

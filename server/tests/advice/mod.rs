@@ -10,6 +10,7 @@ mod mounts;
 mod races;
 mod reference;
 mod rows;
+mod started;
 
 use crate::support::stores::{FLATTEN, with_data};
 use crate::support::{Harness, etcd};

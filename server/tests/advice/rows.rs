@@ -134,6 +134,21 @@ const DIRECTORIES: &[Row] = &[
                server's user.",
     },
     Row {
+        words: &["the files of its default keyspace are missing"],
+        cause: "The folder `member/keyspaces/default` is missing or empty, as after an incomplete \
+                copy, so the server would serve an empty store without a login.",
+        next: "Mount the folder, or copy it again. If it is lost, see [The default keyspace is \
+               missing](../manual/accidents.md#the-default-keyspace-is-missing).",
+    },
+    Row {
+        words: &["as if to reset this member"],
+        cause: "A script for etcd has emptied `member/snap` or `member/wal`, which leaves \
+                Ringbolt's store in place. The start is refused if the flags ask for a new \
+                cluster.",
+        next: "[Finish the reset](../manual/accidents.md#a-reset-that-had-no-effect), or run the \
+               printed command to keep the old store.",
+    },
+    Row {
         words: &["not a data directory", "one level too deep"],
         cause: "`--data-dir` names `member/` or a part of it, or that folder was moved into \
                 another.",
@@ -222,7 +237,8 @@ const DIRECTORIES: &[Row] = &[
     Row {
         words: &["There is no checkpoint"],
         cause: "All data was in the lost WAL.",
-        next: "Restore a backup, or move the named directory away to start empty.",
+        next: "Restore a backup, or move the named directory away and run the printed command to \
+               start empty.",
     },
     Row {
         words: &["is older than the checkpoint"],

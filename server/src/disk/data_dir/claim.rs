@@ -18,7 +18,7 @@ use ringbolt_io::{error_text, is_disk_full, process};
 use super::marker::{self, MARKER};
 use super::unpaired::{self, Arrival};
 use super::{DirectoryState, MEMBER, UNSTARTED, etcd, files, identify, is_unstarted};
-use super::{kept, lock, migration, teardown, unused, wal_dir};
+use super::{kept, lock, migration, reset, started, teardown, unused, wal_dir};
 use crate::config::Config;
 use crate::log;
 use crate::process::fatal::{Kind, Refusal, next_step};
@@ -32,13 +32,17 @@ pub struct DirectoryClaim {
     had_store: bool,
 }
 
-/// Checks the directories of every keyspace against a data directory in the state `found`, and
-/// changes nothing.
+/// Checks that a data directory in the state `found` has not lost files, and that the directories
+/// of every keyspace match it. Changes nothing.
 ///
 /// # Errors
 /// The first mismatch and its remedy.
 pub fn check(config: &Config, found: DirectoryState) -> Result<(), Refusal> {
     let (config, arrival) = (migration::config_before(config), Arrival::of(config, found));
+    if found != DirectoryState::Etcd {
+        started::check(&config)?;
+        reset::check(&config)?;
+    }
     wal_dir::for_each(&config, |keyspace| {
         wal_dir::check_overlap(&config, keyspace)?;
         if !unpaired::find(&config, keyspace, arrival)?.is_empty() {
@@ -98,6 +102,9 @@ impl DirectoryClaim {
             return Err(unusable(changed(data_dir)));
         }
         check(config, found)?;
+        if found == DirectoryState::Member {
+            reset::warn_of_signs(config);
+        }
         let in_use = directories_in_use(config);
         files::sync_inherited(in_use.iter().chain([data_dir]).map(|path| path.as_path()));
         self.prepare_member(config).map_err(unusable)?;

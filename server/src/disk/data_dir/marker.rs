@@ -24,6 +24,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
+use ringbolt_engine::store::ACCEPT_LOSS_FILE;
 use ringbolt_io::process;
 
 use super::pairing::{PENDING, UNFINISHED};
@@ -111,7 +112,8 @@ pub(super) fn read(data_dir: &Path, folder: &Path) -> Result<DirectoryState, Str
 
 /// Whether the default keyspace in `folder` has a store.
 pub(super) fn default_store(folder: &Path) -> DirectoryState {
-    let is_preliminary = |name: &String| [PENDING, UNFINISHED].contains(&name.as_str());
+    let is_preliminary =
+        |name: &String| [PENDING, UNFINISHED, ACCEPT_LOSS_FILE].contains(&name.as_str());
     match process::list(&folder.join(KEYSPACES).join(DEFAULT_NAME)) {
         Ok(names) if names.iter().flatten().all(is_preliminary) => DirectoryState::Empty,
         // If the directory cannot be listed, the engine reports that when it opens the store.

@@ -11,6 +11,8 @@
 //!   keyspaces/<name>/    the files of each keyspace, with a lock of their own
 //!   converted            which folder of etcd a conversion has read (`etcd`)
 //!   unstarted            a restore or a conversion wrote the store, and no server has opened it
+//!   started              the default keyspace has existed (`started`)
+//!   wal/_sentinel        its absence shows that a script has reset the member (`reset`)
 //!   id                   pairs the store with keyspaces outside of it (`unpaired`)
 //!   member.etcd[.N]/     etcd's folder from before a conversion (`kept`)
 //!   set-aside-N/         what was in the way or went back to etcd; only an operator removes it
@@ -43,7 +45,7 @@
 //!
 //! | state | `member/` | beside it | etcd | Ringbolt's start |
 //! |---|---|---|---|---|
-//! | Empty | no store | | starts empty | founds or joins, unless `nearby` refuses |
+//! | Empty | no store | | starts empty | founds or joins, unless `nearby` or `started` refuses |
 //! | Restoring | marked unfinished | | refuses | refuses |
 //! | Flat | no store | a store of layouts 1 to 5 | refuses, if converted | migrates |
 //! | Member | Ringbolt's | | refuses | serves |
@@ -73,6 +75,7 @@ pub mod owner;
 pub mod pairing;
 pub mod reset;
 pub mod staging;
+pub mod started;
 pub mod teardown;
 #[cfg(test)]
 mod tests;
@@ -224,9 +227,10 @@ pub(super) fn check_not_nested(data_dir: &Path) -> Result<(), String> {
 pub fn has_own_member(data_dir: &Path) -> bool {
     let member = data_dir.join(MEMBER);
     let has_keyspaces = || Listing::below(&member.join(KEYSPACES)).iter().any(Listing::is_keyspace);
+    let has_started = || member.join(started::STARTED).exists();
     member.join(MARKER).exists()
         || member.join(etcd::SNAP).is_file()
-        || (!etcd::has_database(data_dir) && has_keyspaces())
+        || (!etcd::has_database(data_dir) && (has_started() || has_keyspaces()))
 }
 
 /// The marker of the store in `data_dir`, in any layout.

@@ -18,7 +18,7 @@ use ringbolt_engine::store::ACCEPT_LOSS_FILE;
 use super::marker::MARKER;
 use super::pairing::Listing;
 use super::{DirectoryState, KEYSPACES, MEMBER, etcd, is_beside_store, kept};
-use super::{migration, teardown, unpaired};
+use super::{migration, started, teardown, unpaired};
 use crate::config::keyspace::{self, DEFAULT_NAME, Fsync, Keyspace};
 use crate::config::{Config, Personality, resolve_path};
 use crate::process::fatal::{Kind, Refusal, quoted};
@@ -134,7 +134,8 @@ fn check_keyspace(config: &Config, keyspace: &Keyspace) -> Result<(), String> {
     let next = if is_outside {
         format!(
             "if that is this keyspace's, start with data-dir={from} in its --keyspace. Otherwise \
-             go on without it with: mkdir -p -m 700 {to} && touch {to}/{ACCEPT_LOSS_FILE}"
+             go on without it with: {}",
+            started::accept_loss_command(directory)
         )
     } else {
         let mut names = Listing::of(&found)?.names;

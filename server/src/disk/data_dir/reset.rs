@@ -1,53 +1,103 @@
-//! Warns about a reset that has had no effect.
+//! Notices a reset that was written for etcd, and keeps it from splitting a cluster.
 //!
 //! Scripts reset an etcd member by emptying `member/snap` and `member/wal`. Ringbolt's store is in
-//! `member/keyspaces`, so it survives that, and members that should have formed a new cluster go on
-//! as separate stores. The start only warns, because nothing proves that the store is unwanted.
+//! `member/keyspaces`, so it survives that, and members that should have formed a new cluster would
+//! go on as separate stores.
+//!
+//! A start is refused only if two signs agree: such files were deleted (`started`), and the flags
+//! ask for another cluster than the stored one. Either sign alone gets a warning, because a copy
+//! may have left a file out, and etcd too serves with an outdated `--initial-cluster`.
 
-use ringbolt_engine::replica::{Bootstrap, InitialMember};
-use ringbolt_engine::state::Members;
+use std::fs;
 
+use ringbolt_engine::replica::InitialMember;
+use ringbolt_engine::state::{Member, Members};
+use ringbolt_engine::store::{MEMBER_FILE, listed_members};
+
+use super::pairing::Listing;
+use super::started::{self, STARTED};
+use super::{MEMBER, etcd, marker_path, wal_dir};
 use crate::config::Config;
-use crate::disk::data_dir::pairing::Listing;
-use crate::disk::data_dir::{self, MEMBER, etcd, wal_dir};
+use crate::config::initial_cluster::InitialCluster;
 use crate::log;
-use crate::process::fatal::quoted;
+use crate::process::fatal::{Kind, Refusal, quoted};
 
-/// Warns if the store has lost its file `member/snap`. The start then creates that file again.
-pub fn warn_of_signs(config: &Config) {
+const SIGN: &str = "member/snap or member/wal was deleted or emptied, as if to reset this member";
+
+/// Refuses to serve the old store after a reset, if the flags ask for another cluster.
+pub(super) fn check(config: &Config) -> Result<(), Refusal> {
+    if !started::was_reset(&config.data_dir) {
+        return Ok(());
+    }
+    let bytes = fs::read(config.default_keyspace().directory.join(MEMBER_FILE)).unwrap_or_default();
+    let Some(stored) = listed_members(&bytes) else { return Ok(()) };
+    // The names of a cloned or shrunken store may excuse the whole list, but a sole member would
+    // still serve beside the cluster that the others form.
+    let listed = listed(config);
+    let wants_peers = listed.len() > 1 || config.cluster.discovery.is_some();
+    let serves_apart = wants_peers && stored.len() == 1;
+    if !serves_apart && contradicting(&config.name, &listed, &stored).is_empty() {
+        return Ok(());
+    }
+    let cause = format!(
+        "{SIGN}, and the flags ask for a new cluster, but the old store is still here, with the \
+         members {}",
+        names(&stored).join(",")
+    );
+    let record = quoted(&config.data_dir.join(MEMBER).join(STARTED));
+    let next =
+        format!("{}. Or go on serving the old store with: rm {record}", how_to_reset(config));
+    Err(Kind::DataDirectory.refuse(cause, next))
+}
+
+/// Warns of a reset that `check` has let pass. The start then creates the deleted files again.
+pub(super) fn warn_of_signs(config: &Config) {
     let member = config.data_dir.join(MEMBER);
-    if data_dir::marker_path(&config.data_dir).starts_with(&member) && !etcd::is_kept_out(&member) {
-        let message = "member/snap was deleted or replaced, as if to reset this member; its stored \
-                       data is still served, and --initial-cluster is ignored";
-        log::warn(message, vec![("next-step", how_to_reset(config).into())]);
+    // A store of an earlier release has no record, but has always had the file `snap`.
+    let lacks_snap =
+        marker_path(&config.data_dir).starts_with(&member) && !etcd::is_kept_out(&member);
+    if lacks_snap || started::was_reset(&config.data_dir) {
+        let message =
+            format!("{SIGN}; its stored data is still served, and --initial-cluster is ignored");
+        log::warn(&message, vec![("next-step", how_to_reset(config).into())]);
     }
 }
 
 /// Warns if `--initial-cluster` cannot describe the cluster that has the `stored` members.
-pub fn warn_of_other_members(config: &Config, bootstrap: &Bootstrap, stored: &Members) {
-    let (Bootstrap::New(listed) | Bootstrap::Existing(listed)) = bootstrap else { return };
-    let unknown = contradicting(&config.name, listed, stored);
+pub fn warn_of_other_members(config: &Config, stored: &Members) {
+    let listed = listed(config);
+    let unknown = contradicting(&config.name, &listed, stored);
     if unknown.is_empty() {
         return;
     }
-    // A member has no name until its first start.
-    let names = Vec::from_iter(stored.iter().map(|member| match member.name.is_empty() {
-        true => member.peer_urls.join(","),
-        false => member.name.clone(),
-    }));
     let next = format!(
         "to keep this store, correct the flag, or add the members with etcdctl member add. \
          Otherwise, {}",
         how_to_reset(config)
     );
     let fields = vec![
-        ("stored-members", names.into()),
+        ("stored-members", names(stored).into()),
         ("unknown-members", unknown.into()),
         ("next-step", next.into()),
     ];
     let message = "--initial-cluster is ignored, because the data directory belongs to a cluster \
                    with other members";
     log::warn(message, fields);
+}
+
+/// The members in `--initial-cluster`; none if it is wrong, or discovery takes its place.
+fn listed(config: &Config) -> Vec<InitialMember> {
+    let cluster = InitialCluster::parse(&config.cluster.initial_cluster).ok();
+    let members = cluster.filter(|_| config.cluster.discovery.is_none()).map(|it| it.members());
+    members
+        .into_iter()
+        .flatten()
+        .map(|(name, peer_urls)| InitialMember { name, peer_urls })
+        .collect()
+}
+
+fn names(members: &Members) -> Vec<String> {
+    members.iter().map(Member::label).collect()
 }
 
 /// The names of the other members in `--initial-cluster` (`listed`) that the store has never had.
@@ -84,7 +134,6 @@ fn how_to_reset(config: &Config) -> String {
 
 #[cfg(test)]
 mod tests {
-    use ringbolt_engine::state::Member;
     use ringbolt_engine::types::MemberId;
 
     use super::*;

@@ -17,7 +17,7 @@ use super::marker::{self, MARKER};
 use super::pairing::{DATA_RECORD, Listing, PENDING, WAL_RECORD};
 use super::verdict::Pair;
 use super::{KEYSPACES, MEMBER, PARTIAL, UNSTARTED};
-use super::{files, handback, has_own_member, kept, marker_path, migration, unpaired};
+use super::{files, handback, has_own_member, kept, marker_path, migration, started, unpaired};
 use crate::process::fatal::io_error_text;
 
 /// A file that marks a store to be set aside instead of removed, because it may have writes that
@@ -177,6 +177,7 @@ fn remove_partial(data_dir: &Path, wal_root: Option<&Path>) -> Result<Vec<PathBu
     for name in [etcd::SNAP, etcd::CONVERTED, UNSTARTED, unpaired::STORE_ID] {
         files::remove_file(&partial.join(name))?;
     }
+    started::remove(&partial)?;
     remove_store(&partial, wal_root)?;
     if fs::remove_dir(&partial).is_err() {
         let aside = data_dir.join(kept::next_aside(data_dir));

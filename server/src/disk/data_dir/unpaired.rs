@@ -23,7 +23,7 @@ use ringbolt_io::process;
 
 use super::pairing::{LOCK, Listing, Record};
 use super::verdict::{Pair, Verdict, WalFacts};
-use super::{DirectoryState, KEYSPACES, MEMBER, files, is_unstarted, wal_dir};
+use super::{DirectoryState, KEYSPACES, MEMBER, files, is_unstarted, started, wal_dir};
 use crate::config::keyspace::Keyspace;
 use crate::config::{Config, resolve_path};
 use crate::log;
@@ -42,7 +42,8 @@ const GATHERING: &str = "unpaired.partial";
 /// `member/`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
-    /// The store was restored or converted, or is about to join a running cluster.
+    /// The store was restored or converted, or is about to join a running cluster, or the operator
+    /// has accepted the loss of its data.
     Replaces,
     /// The store has run before, or is about to be founded.
     Continues,
@@ -56,7 +57,11 @@ impl Arrival {
             DirectoryState::Member => is_unstarted(&config.data_dir),
             DirectoryState::Etcd => true,
         };
-        if replaces { Arrival::Replaces } else { Arrival::Continues }
+        if replaces || started::accepts_loss(config) {
+            Arrival::Replaces
+        } else {
+            Arrival::Continues
+        }
     }
 }
 

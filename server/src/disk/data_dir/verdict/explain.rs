@@ -8,7 +8,7 @@ use ringbolt_engine::wal::MANIFEST_FILE;
 
 use super::{Command, LastUser, Pair, Verdict, WalFacts, may_adopt};
 use crate::disk::data_dir::pairing::{ADOPT, DATA_RECORD, Listing, WAL_RECORD};
-use crate::disk::data_dir::unpaired;
+use crate::disk::data_dir::{started, unpaired};
 use crate::process::fatal::{quoted, recover_command};
 
 impl Pair {
@@ -275,8 +275,9 @@ impl Pair {
             ),
             _ => format!(
                 ". There is no checkpoint, so if the WAL is lost for good, restore a backup, or \
-                 move {} away to start empty",
-                quoted(self.data_path())
+                 move {} away and ask for an empty keyspace, as the server's user, with `{}`",
+                quoted(self.data_path()),
+                started::accept_loss_command(self.data_path())
             ),
         }
     }
