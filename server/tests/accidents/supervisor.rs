@@ -30,7 +30,11 @@ fn with_store(test: &str) -> Harness {
 
 #[test]
 fn a_start_on_damaged_data_is_not_repeated() {
-    for (test, damage) in [("no-manifest", "rm mark*"), ("empty-wal", "truncate -s 0 *.wal")] {
+    for (test, damage) in [
+        ("no-manifest", "rm mark*"),
+        ("empty-wal", "truncate -s 0 *.wal"),
+        ("marker", "echo rot > ../../ringbolt"),
+    ] {
         let harness = with_store(test);
         harness.shell(&format!("cd {KEYSPACE} && {damage}"));
         assert!(!is_repeated(&harness, &[]), "{damage}");

@@ -59,6 +59,20 @@ pub fn is_unfinished(folder: &Path) -> bool {
         .is_ok_and(|text| text == UNFINISHED_TEXT)
 }
 
+/// Whether the marker at `path` is damaged or of a later release, which no second attempt changes.
+pub(super) fn is_unusable(path: &Path) -> bool {
+    match process::read_text(path, MARKER_BYTES_MAX) {
+        Ok(text) => {
+            text != UNFINISHED_TEXT && !matches!(layout(&text), Some(LAYOUT_FIRST..=LAYOUT))
+        }
+        Err(error) => error.kind() == ErrorKind::InvalidData,
+    }
+}
+
+fn layout(text: &str) -> Option<u32> {
+    text.strip_prefix(PREFIX)?.trim().parse().ok()
+}
+
 /// The state of the store whose marker belongs in `folder`: `data_dir` or its `member/`.
 pub(super) fn read(data_dir: &Path, folder: &Path) -> Result<DirectoryState, String> {
     let (shown, path) = (data_dir.display(), folder.join(MARKER));
@@ -81,7 +95,7 @@ pub(super) fn read(data_dir: &Path, folder: &Path) -> Result<DirectoryState, Str
          echo {PREFIX}{expected} > '{}'",
         path.display().to_string().replace('\'', r"'\''")
     );
-    match text.strip_prefix(PREFIX).and_then(|number| number.trim().parse().ok()) {
+    match layout(&text) {
         None if text == UNFINISHED_TEXT => Err(format!(
             "data directory {shown}: a restore or an import into it did not finish; run that \
              command again"

@@ -139,7 +139,10 @@ pub fn identify(
     let shown = || path.display().to_string().into();
     let names = Listing::of(path).map(|listing| listing.names);
     let names = names.map_err(|it| Kind::ListDataDirectory.failed(format!("readdirent {it}")))?;
-    let state = state_of(path).map_err(|error| Kind::DataDirectory.failed(error))?;
+    let state = state_of(path).map_err(|error| match marker::is_unusable(&marker_path(path)) {
+        true => Kind::DataDirectory.failed(error).for_damage(),
+        false => Kind::DataDirectory.failed(error),
+    })?;
     let is_known = |name: &str| {
         let leads_to =
             |wal: &PathBuf| resolve_path(wal).starts_with(resolve_path(&path.join(name)));
