@@ -289,10 +289,12 @@ impl Replica {
     pub(in crate::replica) fn store_commit(&self) {
         let core = self.core.borrow();
         let (hard_state, persisted) = (core.node.hard_state(), core.node.status().persisted);
-        // The start of a sole voter commits its whole log anyway, and in the other modes no write
-        // should wait for a sync.
-        let is_needed = !core.node.is_sole_voter() && self.config.mode == Mode::Safe;
-        let is_due = (is_needed || self.is_mixed())
+        // The start of a sole voter commits its whole log anyway, in the other modes no write
+        // should wait for a sync, and a disk that is nearly full needs its space for deletes.
+        let is_worth_it = !core.node.is_sole_voter()
+            && self.config.mode == Mode::Safe
+            && core.wal.as_ref().is_some_and(|wal| !wal.is_short_of_space());
+        let is_due = (is_worth_it || self.is_mixed())
             && self.cluster.commit.is_due(hard_state.commit, persisted)
             && !self.lifecycle.has_failed();
         if let Some(wal) = core.wal.as_ref().filter(|wal| is_due && wal.admits_write(0)) {

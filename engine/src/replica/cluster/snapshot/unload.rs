@@ -56,6 +56,10 @@ pub(in crate::replica::cluster) async fn unload(replica: &Replica) -> bool {
     if replica.state.borrow().mvcc.indexed_keys_count() == 0 || replica.view.get().is_leader {
         return false;
     }
+    // Without its directory, the member could neither store the snapshot nor read its keys again.
+    if replica.lifecycle.is_gone() {
+        return false;
+    }
     tracing::info!(
         keyspace = replica.config.cluster.keyspace,
         "stored-bytes" = replica.state.borrow().stored_bytes(),
