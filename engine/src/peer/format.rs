@@ -170,10 +170,11 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
         Frame::LeaseResponse(request, ttl_s) => {
             to.words(12, &[*request, ttl_s.is_some().into(), ttl_s.unwrap_or(0).cast_unsigned()]);
         }
-        Frame::SnapshotStart(term, header) => {
+        Frame::SnapshotStart(term, header, bytes_max) => {
             to.words(13, &[*term, header.cluster_id.0, header.index.0, header.term.0]);
             to.out.put_i64_le(header.revision.0);
             to.out.put_i64_le(header.compacted.0);
+            bytes_max.inspect(|bytes| to.out.put_u64_le(*bytes));
         }
         Frame::SnapshotData(section, data) => {
             to.out.put_slice(&[14, code(&SECTIONS, section)]);
@@ -294,6 +295,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
                 revision: Revision(from.i64()?),
                 compacted: Revision(from.i64()?),
             },
+            take_addition(from, Reader::u64)?,
         ),
         14 => Frame::SnapshotData(take_code(from, &SECTIONS)?, take_payload(from)?),
         15 => Frame::SnapshotDone,

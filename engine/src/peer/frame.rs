@@ -51,8 +51,9 @@ pub(crate) enum Frame {
     /// Answers the `LeaseRequest` with this id with the seconds that the lease has left. `None`
     /// means that the recipient should ask again.
     LeaseResponse(u64, Option<i64>),
-    /// Starts a snapshot from the leader of a term.
-    SnapshotStart(u64, Header),
+    /// Starts a snapshot from the leader of a term. The last field is an upper bound on its size,
+    /// which releases up to 0.5.0 do not send.
+    SnapshotStart(u64, Header, Option<u64>),
     /// One payload of a checkpoint. The metadata comes last.
     SnapshotData(Section, Bytes),
     /// The follower has processed the snapshot.

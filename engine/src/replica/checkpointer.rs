@@ -51,7 +51,7 @@ use crate::mvcc::{ExportCursor, ExportForm};
 use crate::peer::frame::CheckpointPhase;
 use crate::space::is_usable;
 use crate::state::State;
-use crate::store::checkpoint_files::{header_of, remove_stale};
+use crate::store::checkpoint_files::{header_of, planted_metadata_of_a_later_index, remove_stale};
 use crate::store::config::{Mode, OpenError, ReplicaConfig};
 use crate::types::RaftIndex;
 use crate::wal::{self, Checkpoint, Failure, Identity, Ticket, Wal};
@@ -266,9 +266,23 @@ impl Checkpointer {
         self.last_index.get()
     }
 
-    /// The file of the newest checkpoint.
-    pub(super) fn last_path(&self) -> Option<PathBuf> {
-        self.last_file.borrow().as_ref().map(|file| file.path.clone())
+    /// The path and the size of the newest checkpoint's file.
+    pub(super) fn last_file(&self) -> Option<(PathBuf, u64)> {
+        self.last_file.borrow().as_ref().map(|file| (file.path.clone(), file.bytes))
+    }
+
+    /// Notes that this file was deleted. The state is written again as soon as it fits.
+    pub(super) fn forget_file(&self, wal: &Wal) {
+        assert!(self.is_busy.get(), "CP1: no checkpoint is being written");
+        self.last_file.take();
+        wal.set_newest_checkpoint_bytes(0);
+        self.force();
+    }
+
+    /// Whether the checkpoint that the WAL names has no file, so that a start would not find it.
+    #[inline]
+    pub(super) fn lacks_file(&self) -> bool {
+        self.last_file.borrow().is_none() && self.last_index.get().0 > 0
     }
 
     /// Requests a checkpoint that begins after this call, even if no entry was applied since the
@@ -531,7 +545,7 @@ impl Checkpointer {
         let is_outdated = self.is_outdated.take();
         self.is_renewing.set(is_outdated);
         self.is_awaited.set(is_outdated);
-        if state.borrow().applied() == self.last_index.get() && !is_outdated {
+        if state.borrow().applied() == self.last_index.get() && !is_outdated && !self.lacks_file() {
             return Ok(None);
         }
         if !self.has_space(store).await {
@@ -779,12 +793,4 @@ fn copy_time(bytes: u64) -> Duration {
 fn warn_not_written(error: &io::Error) {
     let error = error_text(error);
     tracing::warn!(%error, "no checkpoint was written; trying again later");
-}
-
-/// Planted bug: keeps the header of the `pinned` metadata, but takes the leases and everything else
-/// from the current state. The simulation must detect the inconsistent checkpoint.
-fn planted_metadata_of_a_later_index(pinned: &[u8], current: &State) -> Vec<u8> {
-    /// Format version, index, term and rolling hash.
-    const HEADER_BYTES: usize = 28;
-    [&pinned[..HEADER_BYTES], &current.export_metadata()[HEADER_BYTES..]].concat()
 }

@@ -187,6 +187,11 @@ impl DiskSpace<'_> {
     ) {
         let wal = self.wal;
         self.reserve(state, 0);
+        if self.checkpointer.lacks_file() {
+            // No quorum may count on this member, because its files would not survive a restart.
+            entries.clear();
+            return self.checkpointer.request_space();
+        }
         if wal.admits_write(0) && wal.has_ample_space(ahead + wal_bytes(entries)) {
             return;
         }

@@ -30,10 +30,11 @@ pub(super) struct PageCache<'a> {
 impl PageCache<'_> {
     /// Runs until the task is aborted.
     pub(super) async fn run(&self) {
-        let (mut checkpoint, mut has_room) = (self.checkpointer.last_path(), true);
+        let last_path = || self.checkpointer.last_file().map(|(path, _)| path);
+        let (mut checkpoint, mut has_room) = (last_path(), true);
         loop {
             self.io.sleep(PAGE_CACHE_POLL_INTERVAL).await;
-            let newest = self.checkpointer.last_path();
+            let newest = last_path();
             if newest != checkpoint {
                 self.evict_checkpoints(newest.as_deref()).await;
                 (checkpoint, has_room) = (newest, true);

@@ -50,6 +50,8 @@ pub struct Reservation {
     pub(super) in_use: Cell<bool>,
     /// The last attempt to grow the reserve failed.
     pub(super) allocation_failed: Cell<bool>,
+    /// The free space after that attempt, as far as a checkpoint could use it.
+    pub(super) spare_bytes: Cell<u64>,
     /// The error of that attempt, unless it failed for lack of space.
     pub fault: Fault,
 }
@@ -79,13 +81,13 @@ impl Reservation {
         self.checkpoint_bytes() + self.tombstone_bytes.get()
     }
 
-    /// While the reserve `is_short`, the size of the largest checkpoint for which it would suffice;
-    /// otherwise `None`. A tiny reserve lacks even the margin for a segment, but still accepts a
-    /// small checkpoint, because that frees the old checkpoint and its WAL.
+    /// While the reserve `is_short`, the size of the largest checkpoint for which it and the free
+    /// space would suffice; otherwise `None`. A tiny reserve lacks even the margin for a segment,
+    /// but still accepts a small checkpoint, because that frees the old checkpoint and its WAL.
     pub fn sufficient_for_bytes(&self) -> Option<u64> {
         let margin = self.required_bytes() - self.checkpoint_bytes();
-        let reserved = self.reserved_bytes();
-        self.is_short().then(|| reserved.saturating_sub(margin).max(reserved.min(margin)))
+        let room = self.reserved_bytes().max(self.preallocated_bytes() + self.spare_bytes.get());
+        self.is_short().then(|| room.saturating_sub(margin).max(room.min(margin)))
     }
 
     /// Raises the expected checkpoint size to that of a checkpoint file from an earlier process.

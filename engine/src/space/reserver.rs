@@ -236,6 +236,7 @@ impl Reserver {
                 let error = error_text(error);
                 tracing::warn!(%error, "cannot reserve disk space for the next checkpoint");
             }
+            reservation.spare_bytes.set(if result.is_err() { self.spare_bytes().await } else { 0 });
             reservation.allocation_failed.set(result.is_err());
             // `preallocate` returns `Unsupported` only if the free space is too little as well.
             let error = result.as_ref().err();
@@ -265,6 +266,13 @@ impl Reserver {
             true => Ok(()),
             false => Err(io::ErrorKind::StorageFull.into()),
         }
+    }
+
+    /// The free space after a failure to grow. It does not count if it should have sufficed,
+    /// because a quota can deny space that is reported as free.
+    async fn spare_bytes(&self) -> u64 {
+        let free = self.io.disk().free_bytes(&self.directory).await.unwrap_or(0);
+        if free < self.reservation.required_bytes() { free } else { 0 }
     }
 
     async fn verify(&self) -> bool {

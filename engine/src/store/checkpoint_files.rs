@@ -212,3 +212,11 @@ pub(crate) async fn remove_stale(io: &Io, directory: &Path, keep: Option<&str>) 
         tracing::warn!(%error, "failed to remove old checkpoint files");
     }
 }
+
+/// Planted bug: keeps the header of the `pinned` metadata, but takes the leases and everything else
+/// from the current state. The simulation must detect the inconsistent checkpoint.
+pub(crate) fn planted_metadata_of_a_later_index(pinned: &[u8], current: &State) -> Vec<u8> {
+    /// Format version, index, term and rolling hash.
+    const HEADER_BYTES: usize = 28;
+    [&pinned[..HEADER_BYTES], &current.export_metadata()[HEADER_BYTES..]].concat()
+}

@@ -252,6 +252,8 @@ pub(crate) async fn delete(io: &Io, config: &ReplicaConfig, name: &str) -> io::R
         for file in files {
             io.disk().remove(&folder.join(file)).await?;
         }
+        // A file system may free the blocks only when the removals are durable.
+        let _may_not_exist = io.disk().sync_dir(&folder).await;
         if io.disk().remove_dir(&folder).await.is_ok() {
             io.disk().sync_dir(directory).await?;
         }

@@ -186,7 +186,7 @@ fn frames_without_claim() -> Vec<Frame> {
         Frame::Rejected(4, Reason::LearnerNotReady),
         Frame::LeaseRequest { request: 2, lease: LeaseId(-5), renews: true, term: None },
         Frame::LeaseResponse(2, Some(-1)),
-        Frame::SnapshotStart(7, header),
+        Frame::SnapshotStart(7, header, Some(9)),
         Frame::SnapshotData(Section::Metadata, "data".into()),
         Frame::SnapshotDone,
         Frame::Attach(9),

@@ -148,13 +148,14 @@ impl Replica {
             view.is_leader && view.term == term && self.cluster.network.active_since(peer) == run
         };
         let pin = pin_for(peer, &self.state(), self.io.now());
-        let (header, metadata, mut cursor) = {
+        let (mut frame, metadata, mut cursor) = {
             let state = self.state.borrow();
             let cursor = ExportCursor::new(&state.mvcc, snapshot_form(&state));
-            (header_of(self.identity, &state), state.metadata(), cursor)
+            let (header, size) = (header_of(self.identity, &state), snapshot_bytes(&state));
+            (Frame::SnapshotStart(term, header, Some(size)), state.metadata(), cursor)
         };
         let metadata = metadata.encode(&self.io).await;
-        let (mut frame, mut bytes) = (Frame::SnapshotStart(term, header), metadata.len() as u64);
+        let mut bytes = metadata.len() as u64;
         loop {
             self.send_part(&connection, &frame).await?;
             if !is_wanted() {

@@ -67,8 +67,8 @@ impl Replica {
         self.space(wal).update(self.io.now(), self.proposals.borrow().first());
         let health = {
             let disk = self.disk.borrow();
-            let fitting =
-                wal.checkpoint_bytes_max().filter(|_| disk.health().room == Room::Exhausted);
+            let is_exhausted = disk.health().room == Room::Exhausted;
+            let fitting = is_exhausted.then(|| self.snapshot_bytes_max(wal)).flatten();
             let needed = self.wanted_snapshot_bytes();
             DiskHealth {
                 snapshot_bytes_max: fitting.unwrap_or(needed),

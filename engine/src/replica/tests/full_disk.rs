@@ -1,12 +1,14 @@
 //! A store that has filled its own disk can be emptied, in whatever order the deletes come.
 
+use std::path::Path;
 use std::time::Duration;
 
-use ringbolt_io::sim::{CrashKind, MachineId};
+use ringbolt_io::sim::{CrashKind, MachineId, World};
 use ringbolt_proto::etcdserverpb::DeleteRangeRequest;
 
 use super::cluster::Cluster;
-use super::harness::{Harness, compact, config, delete, grant, put, revoke};
+use super::harness::{Harness, checkpoint, compact, config, delete, grant, put, revoke};
+use crate::checkpoint::is_checkpoint;
 use crate::error::Reason;
 use crate::replica::{Mode, Replica};
 use crate::state::{Command, State};
@@ -162,4 +164,105 @@ fn a_follower_with_a_full_wal_can_lead_the_cleanup() {
         require_writes(&replica).await;
     });
     assert_eq!(passed, 200);
+}
+
+/// A cluster whose last follower has a disk of `kib`, of which its checkpoint takes two thirds.
+/// Half of those keys are jobs. Returns the cluster with the roles of its members.
+fn with_small_follower(kib: u64) -> (Cluster, [usize; 3]) {
+    let mut cluster = Cluster::new(Mode::Safe);
+    let roles @ [leader, _, small] = cluster.roles();
+    cluster.world.disk_faults(MachineId(small), |faults| faults.capacity_bytes = Some(kib * KIB));
+    cluster.isolate(small, true);
+    for (number, name) in (0..kib / 15).zip(["kept", "job"].into_iter().cycle()) {
+        let value = put(&format!("{name}/{number}"), &"v".repeat(10_000));
+        cluster.propose(leader, value).expect("written");
+    }
+    cluster.run(leader, |it| async move { checkpoint(&it.io, &it).await });
+    cluster.world.run_for(30 * SECOND);
+    cluster.isolate(small, false);
+    cluster.world.run_for(30 * SECOND);
+    // The follower cannot store all of these entries.
+    for _ in 0..kib / 20 {
+        cluster.propose(leader, put("job/last", &"v".repeat(10_000))).expect("written");
+    }
+    cluster.world.run_for(5 * SECOND);
+    let status = cluster.replica(small).status();
+    assert!(status.is_disk_full && status.snapshots_installed == 1, "{status:?}");
+    (cluster, roles)
+}
+
+fn delete_jobs(cluster: &mut Cluster, member: usize) {
+    cluster.run(member, |replica| async move {
+        replica.propose(delete_prefix("job")).await.expect("deleted");
+        compact_all(&replica).await;
+        require_writes(&replica).await;
+    });
+}
+
+fn checkpoints(world: &World, member: usize) -> Vec<String> {
+    let names = world.list(MachineId(member), Path::new("/data")).into_iter();
+    names.filter(|name| is_checkpoint(name)).collect()
+}
+
+/// Requires that `member` applies a new write, and has disk space and a vote.
+fn require_caught_up(cluster: &mut Cluster, member: usize) {
+    cluster.world.run_for(60 * SECOND);
+    let [leader, ..] = cluster.roles();
+    cluster.propose(leader, put("last", "v")).expect("written");
+    cluster.world.run_for(SECOND);
+    let (status, leading) = (cluster.replica(member).status(), cluster.replica(leader).status());
+    assert_eq!((status.revision, status.keys_count), (leading.revision, leading.keys_count));
+    assert!(!status.is_disk_full && !status.is_recovering, "{status:?}");
+}
+
+/// The snapshot of the remaining keys does not fit beside the follower's checkpoint.
+#[test]
+fn a_follower_on_a_smaller_disk_catches_up_once_the_store_fits_it() {
+    for kib in [3000, 4500] {
+        let (mut cluster, [leader, _, small]) = with_small_follower(kib);
+        delete_jobs(&mut cluster, leader);
+        require_caught_up(&mut cluster, small);
+        cluster.replicas.borrow_mut()[small] = None;
+        cluster.world.crash(MachineId(small), CrashKind::Power);
+        cluster.start(small);
+        cluster.wait_until_ready();
+        require_caught_up(&mut cluster, small);
+    }
+}
+
+/// The follower has deleted its checkpoint, and crashes before the snapshot is complete.
+#[test]
+fn a_follower_without_its_checkpoint_restarts_as_one_that_has_lost_its_log() {
+    let (mut cluster, [leader, _, small]) = with_small_follower(3000);
+    cluster.isolate(small, true);
+    delete_jobs(&mut cluster, leader);
+    cluster.isolate(small, false);
+    assert!(cluster.world.run_until(60 * SECOND, |world| checkpoints(world, small).is_empty()));
+    cluster.kill(small);
+    cluster.start(small);
+    let is_set_aside = |world: &World| {
+        world.list(MachineId(small), Path::new("/data")).iter().any(|it| it == "set-aside-1")
+    };
+    let is_repairing = cluster.world.run_until(60 * SECOND, is_set_aside);
+    assert!(is_repairing, "{:?}", cluster.failures.borrow());
+    cluster.wait_until_ready();
+    require_caught_up(&mut cluster, small);
+    assert!(!is_set_aside(&cluster.world));
+}
+
+/// DR1: with the third member down, the follower's files are one of only two copies.
+#[test]
+fn a_follower_keeps_its_checkpoint_while_the_others_are_no_quorum() {
+    let (mut cluster, [leader, other, small]) = with_small_follower(3000);
+    let before = checkpoints(&cluster.world, small);
+    cluster.isolate(small, true);
+    delete_jobs(&mut cluster, leader);
+    cluster.kill(other);
+    cluster.world.run_for(30 * SECOND);
+    cluster.isolate(small, false);
+    cluster.world.run_for(60 * SECOND);
+    assert_eq!(checkpoints(&cluster.world, small), before);
+    cluster.start(other);
+    cluster.wait_until_ready();
+    require_caught_up(&mut cluster, small);
 }

@@ -20,8 +20,10 @@
 //!
 //! The old state serves reads until step 4, so both states are in memory for a while. They share
 //! the values that they have in common. If they still do not fit, `unload` first frees the old
-//! state's keys.
+//! state's keys. If the two checkpoint files do not fit on the disk, `disk_room` first deletes the
+//! old one, and a crash before step 5 then counts as the loss of this member's log.
 
+mod disk_room;
 mod install;
 mod receive;
 pub(super) mod unload;

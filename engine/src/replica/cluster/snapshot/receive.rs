@@ -1,7 +1,8 @@
 //! Receives a snapshot from a Ringbolt leader, and builds a state and a checkpoint file from it.
 //!
 //! A snapshot has the format of a checkpoint, so each part is written to the file as it arrives.
-//! Nothing here changes the member's own state, except that `unload` may free its keys.
+//! Nothing here changes the member's own state, except that `unload` may free its keys, and
+//! `disk_room` may delete its checkpoint.
 
 use std::fmt::{self, Display};
 use std::io;
@@ -136,7 +137,7 @@ impl Replica {
         peer: MemberId,
         from: &mut Connection,
     ) -> Result<u64, ReceiveError> {
-        let Frame::SnapshotStart(term, header) =
+        let Frame::SnapshotStart(term, header, bytes_max) =
             next_part(&self.io, &self.cluster.network, from).await?
         else {
             return Err(ReceiveError::UnexpectedFrame);
@@ -152,6 +153,9 @@ impl Replica {
             self.core.borrow_mut().snapshot_offer = Some(offer);
             self.signals.turn.notify();
             return Ok(0);
+        }
+        if let Some(bytes) = bytes_max {
+            self.make_disk_room(wal, bytes).await?;
         }
         let (state, written, bytes) = self.import_and_write(wal, header, from).await?;
         self.offer_snapshot(wal, (peer, term), state, written).await.map_err(ReceiveError::Wal)?;
