@@ -159,6 +159,17 @@ impl Disk {
         }
     }
 
+    /// Whether the file shares blocks with a copy (a reflink). Overwriting those needs free space.
+    ///
+    /// # Errors
+    /// `Unsupported` on a file system other than XFS, or any other OS error.
+    pub async fn shares_blocks(&self, path: &Path) -> io::Result<bool> {
+        match self.call(FsCall::SharesBlocks(path.to_path_buf())).await? {
+            FsResult::Bool(shares) => Ok(shares),
+            other => unreachable!("shares_blocks completed with {other:?}"),
+        }
+    }
+
     /// Makes a call whose result is one number.
     async fn number(&self, call: FsCall) -> io::Result<u64> {
         match self.call(call).await? {

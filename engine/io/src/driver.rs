@@ -122,6 +122,8 @@ pub enum FsCall {
     AllocatedBytes(PathBuf),
     /// Checks whether the path is a regular file with no other hard link.
     IsOnlyName(PathBuf),
+    /// Checks whether another file uses any block of this one.
+    SharesBlocks(PathBuf),
     /// Gets an id that distinguishes the file from its copies, as `FsResult::Bytes`.
     FileId(PathBuf),
     /// Gets the modification time in nanoseconds since 1970, as `FsResult::Bytes`.
@@ -228,7 +230,7 @@ impl FsCall {
 /// The value returned by a successful [`FsCall`].
 #[derive(Debug)]
 pub enum FsResult {
-    /// The result of `IsOnlyName` and `IsAt`.
+    /// The result of `IsOnlyName` and `SharesBlocks` and `IsAt`.
     Bool(bool),
     /// The result of a call that returns no value.
     Unit,

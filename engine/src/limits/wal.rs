@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const WAL_SEGMENT_NUMBER_MAX: u32 = 1 << 31;
 /// How often a full disk is checked for enough space for a checkpoint.
 pub const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often the preallocated files are checked for blocks that they share with a copy.
+pub const REFLINK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum WAL write latencies buffered until the replica collects them.
 pub const WAL_WRITE_TIMES_MAX: usize = 64;
 /// Maximum WAL batches in flight. Further entries accumulate until one completes (group commit).

@@ -160,6 +160,22 @@ impl Reserver {
         is_lent
     }
 
+    /// Deletes the reserve if a copy shares its blocks, so that another is allocated. Overwriting
+    /// those blocks would need as much free space as a new file.
+    pub async fn replace_if_shared(&self) {
+        let (reservation, disk) = (&self.reservation, self.io.disk());
+        let file = || reservation.reserve.borrow().as_ref().and_then(|it| it.file.clone());
+        let Some(path) = file() else { return };
+        let is_shared = disk.shares_blocks(&path).await.unwrap_or(false);
+        let is_idle = !reservation.in_use.get() && !self.growing.get();
+        if is_shared && is_idle && file().as_ref() == Some(&path) {
+            reservation.reserve.take();
+            // If the removal fails, the next open finds the file.
+            let _ = disk.remove(&path).await;
+            self.wakeups.maintenance.notify();
+        }
+    }
+
     fn end_use(&self, reserve: Option<Reserve>) {
         let reservation = &self.reservation;
         reservation.in_use.set(false);

@@ -1,8 +1,10 @@
 //! The WAL maintenance task: prepares and releases segments, writes the manifest, and starts the
-//! supply, reserve and disposal tasks.
+//! supply, reserve, disposal and reflink tasks.
 //!
 //! This task owns the manifest file, which serializes manifest writes. It runs off the commit path:
 //! an append waits for it only if no segment is ready.
+
+mod reflinks;
 
 use std::collections::VecDeque;
 use std::io;
@@ -37,6 +39,9 @@ pub(super) async fn run(shared: Rc<Shared>) {
 async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile) -> io::Result<()> {
     let io = shared.io.clone();
     let (mut idle_since, mut last) = (io.now(), 0);
+    if shared.state.borrow().config.mode != Mode::Memory && !shared.state.borrow().stopping {
+        shared.reflinks.start(&io, "wal reflinks", reflinks::watch(shared.clone()));
+    }
     loop {
         if shared.state.borrow().stopping || shared.state.borrow().failure.is_some() {
             return Ok(());
@@ -47,6 +52,7 @@ async fn run_until_closed(shared: &Rc<Shared>, manifest_file: &mut ManifestFile)
         shared.disposal.start_if_needed();
         // Prepare the next segment first, because appends may be waiting for it.
         let mut worked = prepare_next_segment(shared, manifest_file).await?;
+        worked |= remove_sparse_segments(shared, manifest_file).await?;
         check_free_space(shared).await;
         worked |= release_segments(shared, manifest_file).await?;
         remove_released(shared).await;
@@ -144,6 +150,28 @@ async fn remove_released(shared: &Shared) {
     if !shared.keeps_released.get() || shared.state.borrow().needs_space() {
         remove_all(shared, &shared.released.take()).await;
     }
+}
+
+/// Deletes the unused segments that `reflinks` has marked, so that `supply` creates others. They
+/// leave the manifest first.
+async fn remove_sparse_segments(
+    shared: &Rc<Shared>,
+    manifest_file: &mut ManifestFile,
+) -> io::Result<bool> {
+    let mut numbers = Vec::new();
+    {
+        let WalState { next, free, sparse, .. } = &mut *shared.state.borrow_mut();
+        numbers.extend(next.take_if(|it| sparse.contains(&it.number)).map(|it| it.number));
+        numbers.extend(free.iter().map(|it| it.number).filter(|it| sparse.contains(it)));
+        free.retain(|it| !sparse.contains(&it.number));
+    }
+    if numbers.is_empty() {
+        return Ok(false);
+    }
+    install_next_segment(shared, manifest_file, None).await?;
+    let paths = numbers.into_iter().map(|number| shared.directory.join(file_name(number)));
+    remove_all(shared, &paths.collect::<Vec<_>>()).await;
+    Ok(true)
 }
 
 /// Deletes free segments beyond the spare ones, if the checkpoint reserve needs their space or the

@@ -76,8 +76,8 @@ impl WalState {
         self.unused_count() >= WAL_SEGMENTS_SPARE - 1 && self.offset + needed <= active.size
     }
 
-    /// Whether the active segment has holes, so that a write to it can fail with ENOSPC and stop
-    /// the WAL. Batches then move to the next segment as soon as there is one.
+    /// Whether the active segment has holes or shared blocks, so that a write to it can fail with
+    /// ENOSPC and stop the WAL. Batches then move to the next segment as soon as there is one.
     pub fn is_active_sparse(&self) -> bool {
         self.active.as_ref().is_some_and(|active| self.sparse.contains(&active.number))
     }

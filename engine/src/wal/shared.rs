@@ -32,6 +32,7 @@ pub(super) struct Shared {
     pub released: RefCell<Vec<PathBuf>>,
     pub keeps_released: Cell<bool>,
     pub supply: SingletonTask,
+    pub reflinks: SingletonTask,
     pub supply_fault: Fault,
     pub checkpoint_fault: Fault,
     /// The last result of `measure_disks`.
@@ -85,6 +86,7 @@ impl Shared {
             released: RefCell::default(),
             keeps_released: Cell::new(false),
             supply: SingletonTask::default(),
+            reflinks: SingletonTask::default(),
             supply_fault: Fault::default(),
             checkpoint_fault: Fault::default(),
             capacities_bytes: RefCell::default(),
@@ -100,6 +102,7 @@ impl Shared {
     /// Cancels the tasks that create, grow and delete files.
     pub fn abort_file_tasks(&self) {
         self.supply.abort();
+        self.reflinks.abort();
         self.reserver.abort();
         self.disposal.abort();
     }

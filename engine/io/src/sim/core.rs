@@ -434,6 +434,7 @@ impl DiskOp {
                     | FsCall::Size(_)
                     | FsCall::AllocatedBytes(_)
                     | FsCall::IsOnlyName(_)
+                    | FsCall::SharesBlocks(_)
                     | FsCall::FileId(_)
                     | FsCall::Modified(_)
                     | FsCall::FreeBytes(_)

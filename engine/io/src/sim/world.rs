@@ -361,6 +361,12 @@ impl World {
         self.core.borrow_mut().machines[machine.0].files.make_sparse(path);
     }
 
+    /// Shares a file's blocks with a copy elsewhere on the disk, as `cp` does on XFS. Overwriting
+    /// them then needs free space.
+    pub fn reflink(&mut self, machine: MachineId, path: &Path) {
+        self.core.borrow_mut().machines[machine.0].files.reflink(path);
+    }
+
     /// Simulates a stale page cache for a file that is written with direct I/O. Until an eviction
     /// or a power loss, buffered reads return the file's present contents, whatever is written
     /// later.

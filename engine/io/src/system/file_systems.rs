@@ -60,6 +60,11 @@ fn is_ext4_or_xfs(fd: impl AsFd, status: &Stat) -> bool {
     has_block_device && rustix::fs::fstatfs(fd).is_ok_and(|it| matches!(magic(&it), EXT4 | XFS))
 }
 
+/// Whether `path` is on XFS.
+pub(super) fn is_xfs(path: &Path) -> io::Result<bool> {
+    Ok(magic(&rustix::fs::statfs(path)?) == XFS)
+}
+
 /// Whether `path` exists on a FUSE file system.
 pub(super) fn is_fuse(path: &Path) -> bool {
     rustix::fs::statfs(path).is_ok_and(|status| magic(&status) == FUSE)

@@ -12,8 +12,8 @@ use rustix::io::Errno;
 use crate::disk::FileSystemKind;
 use crate::driver::{Advice, FsCall, FsResult, HandleId};
 use crate::limits::{DIRECT_ALIGN_BYTES, FREE_BYTES_UNKNOWN};
-use crate::system::file_systems;
 use crate::system::open_file::{OpenFile, SharedFile};
+use crate::system::{file_systems, reflinks};
 
 /// Mode of new directories: owner only.
 const DIRECTORY_MODE: u32 = 0o700;
@@ -73,6 +73,7 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
             let found = fs::symlink_metadata(path)?;
             Ok(FsOutcome::Bool(found.is_file() && found.nlink() == 1))
         }
+        FsCall::SharesBlocks(path) => reflinks::shares_blocks(path).map(FsOutcome::Bool),
         FsCall::FileId(path) => file_id(path).map(FsOutcome::Bytes),
         FsCall::Modified(path) => modified(path).map(FsOutcome::Bytes),
         FsCall::FreeBytes(path) => free_bytes(path).map(FsOutcome::Bytes),

@@ -12,6 +12,7 @@ pub(crate) mod open_file;
 pub(crate) mod pool;
 pub(crate) mod purge;
 pub(crate) mod record_lock;
+mod reflinks;
 pub(crate) mod sockets;
 #[cfg(target_env = "gnu")]
 mod static_glibc;

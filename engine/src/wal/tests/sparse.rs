@@ -1,4 +1,5 @@
-//! W2 after a sparse copy: a full disk refuses writes, and neither stops the WAL nor its start.
+//! W2 after a sparse copy or a reflink: a full disk refuses writes, and neither stops the WAL nor
+//! its start.
 
 use std::time::Duration;
 
@@ -6,6 +7,8 @@ use ringbolt_io::Io;
 use ringbolt_io::sim::CrashKind;
 
 use super::{Rig, directory, entry, open_or_create, tiny};
+use crate::limits::REFLINK_POLL_INTERVAL;
+use crate::space::is_reserve;
 use crate::types::{RaftIndex, Term};
 use crate::wal::{BLOCK_BYTES, Batch, Checkpoint, Mode, Wal};
 
@@ -125,5 +128,83 @@ fn a_start_on_a_full_disk_replaces_the_segments_that_keep_holes() {
                 assert_eq!(in_log.unwrap_or(RaftIndex(resumed)), RaftIndex(last));
             });
         }
+    }
+}
+
+/// A running WAL on a file system with reflinks. It has reused its segments, so that the unused
+/// ones have written blocks too. Also returns its last index.
+fn with_reused_segments() -> (Rig, Io, Wal, u64) {
+    const COUNT: u64 = 24;
+    let mut rig = Rig::new(39);
+    rig.world.disk_faults(rig.machine, |faults| faults.has_reflinks = true);
+    let (io, wal) = open(&mut rig, 0);
+    let written = rig.run_more(&io, |_| async move {
+        wal.reserve_checkpoint_space(20_000);
+        for index in 1..=COUNT {
+            append(&wal, index).await;
+        }
+        wal
+    });
+    let wal = checkpoint(&mut rig, &io, written.expect("no crash was injected"), COUNT);
+    (rig, io, wal, COUNT)
+}
+
+/// Lets a copy share the blocks of every file. Returns the names of the reserve files.
+fn reflink_all(rig: &mut Rig) -> Vec<String> {
+    let names = rig.world.list(rig.machine, &directory());
+    names.iter().for_each(|name| rig.world.reflink(rig.machine, &directory().join(name)));
+    names.into_iter().filter(|name| is_reserve(name)).collect()
+}
+
+/// The disk fills up after each of two copies, with and without a restart after the copy.
+#[test]
+fn files_that_share_blocks_with_a_copy_are_replaced() {
+    for restarts in [false, true] {
+        let (mut rig, mut io, mut wal, mut last) = with_reused_segments();
+        for _ in 0..2 {
+            let reserves = reflink_all(&mut rig);
+            if restarts {
+                rig.run_more(&io, |_| async move { wal.close().await.expect("a clean shutdown") });
+                rig.world.crash(rig.machine, CrashKind::Process);
+                (io, wal) = reopen(&mut rig);
+            }
+            rig.world.run_for(2 * REFLINK_POLL_INTERVAL);
+            let names = rig.world.list(rig.machine, &directory());
+            assert!(reserves.len() == 1 && !names.contains(&reserves[0]), "{names:?}");
+            assert!(wal.gauges().reserve_bytes > 20_000);
+            let before = last;
+            (wal, last) = write_on_full_disk(&mut rig, &io, wal, last);
+            assert!(last > before, "the new segments had room");
+            wal = checkpoint(&mut rig, &io, wal, last);
+            (wal, last) = write_on_full_disk(&mut rig, &io, wal, last);
+            rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
+            rig.world.run_for(SETTLE);
+        }
+    }
+}
+
+fn reopen(rig: &mut Rig) -> (Io, Wal) {
+    let opened = rig.run(|io| async move {
+        let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("it starts");
+        (io, wal)
+    });
+    opened.expect("no crash was injected")
+}
+
+/// The disk has no room for other files. The WAL starts, and takes writes when there is space.
+#[test]
+fn a_start_on_a_full_disk_survives_shared_blocks() {
+    for blocks in [4, 5, 8, 20] {
+        let (mut rig, _, _, count) = with_reused_segments();
+        rig.world.crash(rig.machine, CrashKind::Process);
+        reflink_all(&mut rig);
+        leave_free(&mut rig, blocks * BLOCK_BYTES as u64);
+        let (io, wal) = reopen(&mut rig);
+        rig.world.run_for(SETTLE);
+        let (wal, last) = write_on_full_disk(&mut rig, &io, wal, count);
+        rig.world.disk_faults(rig.machine, |faults| faults.capacity_bytes = None);
+        rig.world.run_for(SETTLE);
+        let (_, resumed) = write_on_full_disk(&mut rig, &io, wal, last);
+        assert!(resumed > last, "writes resume after a start with {blocks} free blocks");
     }
 }

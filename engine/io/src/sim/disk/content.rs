@@ -26,6 +26,8 @@ const NEVER: u64 = u64::MAX;
 struct Block {
     cached: Data,
     allocated: bool,
+    /// A copy uses this block too, so that overwriting it needs free space.
+    shared: bool,
     dirty: Option<Box<Dirty>>,
 }
 
@@ -91,6 +93,21 @@ impl Content {
         bytes_of(span(offset, len).filter(|index| !known(index)).count())
     }
 
+    /// The bytes of shared blocks that a write of `len` bytes at `offset` would replace.
+    pub(super) fn shared_bytes(&self, offset: u64, len: usize) -> u64 {
+        let is_shared = |index: &usize| self.blocks.get(*index).is_some_and(|block| block.shared);
+        bytes_of(span(offset, len).filter(is_shared).count())
+    }
+
+    pub(super) fn shares_blocks(&self) -> bool {
+        self.blocks.iter().any(|block| block.shared)
+    }
+
+    /// Shares every allocated block with a copy.
+    pub(super) fn reflink(&mut self) {
+        self.blocks.iter_mut().for_each(|block| block.shared = block.allocated);
+    }
+
     /// Allocates the blocks of the first `len` bytes.
     pub(super) fn fill_holes(&mut self, len: usize) {
         let count = len.div_ceil(BLOCK_BYTES);
@@ -150,6 +167,7 @@ impl Content {
 
     fn set(&mut self, index: usize, data: Data, sequence: u64, how: Durability) {
         let block = &mut self.blocks[index];
+        block.shared = false;
         let before = std::mem::replace(&mut block.cached, data.clone());
         match how {
             Durability::Disk => {

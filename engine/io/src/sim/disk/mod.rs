@@ -41,6 +41,8 @@ pub struct DiskFaults {
     pub is_quota: bool,
     /// Preallocation fails with `Unsupported`.
     pub no_allocate: bool,
+    /// Files can share blocks, as on XFS.
+    pub has_reflinks: bool,
     /// Creating a file fails with this error.
     pub create_error: Option<io::ErrorKind>,
     /// Counting a file's links fails with this error.
@@ -89,6 +91,7 @@ impl Default for DiskFaults {
             capacity_bytes: None,
             is_quota: false,
             no_allocate: false,
+            has_reflinks: false,
             create_error: None,
             stat_error: None,
             no_link_counts: false,
@@ -262,6 +265,19 @@ impl FileSystem {
     pub(super) fn set_modified(&mut self, path: &Path, nanos: u64) {
         let inode = self.namespace.file(path).expect("the file exists");
         self.inodes.get_mut(&inode).expect("a named inode exists").modified_nanos = nanos;
+    }
+
+    pub(super) fn reflink(&mut self, path: &Path) {
+        assert!(self.faults.has_reflinks, "this file system cannot share blocks");
+        let inode = self.namespace.file(path).expect("the file exists");
+        self.inodes.get_mut(&inode).expect("a named inode exists").content.reflink();
+    }
+
+    fn shares_blocks(&self, path: &Path) -> io::Result<bool> {
+        if !self.faults.has_reflinks {
+            return Err(io::ErrorKind::Unsupported.into());
+        }
+        Ok(self.inodes[&self.namespace.file(path)?].content.shares_blocks())
     }
 
     pub(super) fn make_sparse(&mut self, path: &Path) {
@@ -508,7 +524,8 @@ impl FileSystem {
         let FileWrite { handle, offset, bytes, durability } = write;
         assert!(self.open[&handle].how.write, "a write through a file that was opened to read");
         if let Some(capacity) = self.faults.capacity_bytes {
-            let growth = self.content(handle).growth_bytes(offset, bytes.len());
+            let (content, len) = (self.content(handle), bytes.len());
+            let growth = content.growth_bytes(offset, len) + content.shared_bytes(offset, len);
             if growth > 0 && self.used_bytes() + growth > capacity {
                 self.counts.full += 1;
                 return Err(self.faults.full());
@@ -596,6 +613,7 @@ impl FileSystem {
                 Ok(FsResult::Bytes(self.inodes[&inode].content.allocated_bytes()))
             }
             FsCall::IsOnlyName(path) => self.namespace.is_only_name(path).map(FsResult::Bool),
+            FsCall::SharesBlocks(path) => self.shares_blocks(path).map(FsResult::Bool),
             FsCall::FileId(path) => Ok(FsResult::Bytes(Self::file_id(path))),
             FsCall::Modified(path) => {
                 Ok(FsResult::Bytes(self.inodes[&self.namespace.file(path)?].modified_nanos))

@@ -56,7 +56,8 @@ impl Replica {
         };
         let disk = self.io.disk();
         // Deleting a file that belongs to a copy as well would free nothing.
-        let is_only_user = disk.is_only_name(&path).await?;
+        let is_only_user =
+            disk.is_only_name(&path).await? && !disk.shares_blocks(&path).await.unwrap_or(false);
         if !is_only_user || !is_required() {
             return Ok(());
         }
