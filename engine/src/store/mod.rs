@@ -38,7 +38,8 @@
 //!   history's id, and contradicts no entry that is committed here.
 //! - `replica/cluster/snapshot/`: the state, which a leader's snapshot replaces. Proof: the
 //!   handshake found no other entry at this member's applied index, and the snapshot is durable
-//!   before the old files are removed.
+//!   before the old files are removed. Only `disk_room.rs` removes the checkpoint earlier. Proof:
+//!   the leader has a later state, and the other intact voters are a quorum.
 //! - `mvcc/compaction.rs`: old versions. Proof: a committed compaction or fence.
 //! - `store/member_file.rs`: the file `members`, by rename. Proof: the new one is synced, and its
 //!   member list is not older.

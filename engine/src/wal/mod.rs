@@ -11,7 +11,8 @@
 //!   Tests: `tests/crash`, `tests/history`.
 //! - W2 A segment is preallocated once and then recycled; the commit path never extends a file.
 //!   Asserted in `WalState::next_batch`. Every start allocates the holes that a copy has left
-//!   (`recovery::holes`). Tests: `segments_are_recycled`, `tests/sizing`, `tests/sparse`.
+//!   (`recovery::holes`), and `maintenance::reflinks` replaces the segments that share blocks with
+//!   a copy. Tests: `segments_are_recycled`, `tests/sizing`, `tests/sparse`.
 //! - W3 At most K batches are in flight (`WalConfig::batches_in_flight_max`), and no append waits
 //!   for a timer: `Shared::submit`. Test:
 //!   `group_commit_batches_appends_while_writes_are_in_flight`.

@@ -86,7 +86,8 @@ pub(super) struct WalState {
     pub next: Option<Segment>,
     pub free: VecDeque<FreeSegment>,
     pub next_number: u32,
-    /// The segments with holes that recovery could not allocate. They are never recycled.
+    /// The segments with holes that recovery could not allocate, or with blocks that a copy
+    /// shares. They are never recycled.
     pub sparse: Vec<u32>,
     /// The last attempt to create a segment failed. Shared with `Disposal`.
     pub supply_failed: Rc<Cell<bool>>,
