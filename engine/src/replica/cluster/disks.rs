@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::health::{self, Facts, Voter, Yield};
 use super::latency::{self, Follower};
+use super::snapshot::disk_room::DiskRoom;
 use crate::limits::{DISK_MEMORY_TIMEOUTS, LEASE_QUORUM_TICKS};
 use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::checkpoint_queue::{Place, place};
@@ -67,8 +68,15 @@ impl Replica {
         self.space(wal).update(self.io.now(), self.proposals.borrow().first());
         let health = {
             let disk = self.disk.borrow();
+            let room = DiskRoom {
+                config: &self.config,
+                wal,
+                checkpointer: &self.checkpointer,
+                health: &self.cluster.health,
+                is_mixed: self.is_mixed(),
+            };
             let is_exhausted = disk.health().room == Room::Exhausted;
-            let fitting = is_exhausted.then(|| self.snapshot_bytes_max(wal)).flatten();
+            let fitting = is_exhausted.then(|| room.snapshot_bytes_max()).flatten();
             let needed = self.wanted_snapshot_bytes();
             DiskHealth {
                 snapshot_bytes_max: fitting.unwrap_or(needed),

@@ -15,24 +15,38 @@
 
 use std::io;
 
+use ringbolt_io::Io;
+
 use crate::limits::WAL_SEGMENTS_SPARE;
-use crate::replica::Replica;
+use crate::replica::checkpointer::Checkpointer;
+use crate::replica::cluster::health::Health;
+use crate::store::config::ReplicaConfig;
 use crate::store::storage::wal_config;
 use crate::wal::Wal;
 
-impl Replica {
+/// The parts of a replica that decide whether a snapshot fits its disk.
+#[derive(Clone, Copy)]
+pub(in crate::replica::cluster) struct DiskRoom<'a> {
+    pub(in crate::replica::cluster) config: &'a ReplicaConfig,
+    pub(in crate::replica::cluster) wal: &'a Wal,
+    pub(in crate::replica::cluster) checkpointer: &'a Checkpointer,
+    pub(in crate::replica::cluster) health: &'a Health,
+    /// A member of a mixed cluster cannot fetch the store again after a restart.
+    pub(in crate::replica::cluster) is_mixed: bool,
+}
+
+impl DiskRoom<'_> {
     /// If the state has outgrown the disk, the size of the largest snapshot that this member can
     /// make room for.
-    pub(in crate::replica::cluster) fn snapshot_bytes_max(&self, wal: &Wal) -> Option<u64> {
-        let beside = wal.checkpoint_bytes_max()?;
-        // A member of a mixed cluster cannot fetch the store again after a restart.
-        let may_delete = !self.cluster.health.is_needed() && !self.is_mixed();
+    pub(in crate::replica::cluster) fn snapshot_bytes_max(self) -> Option<u64> {
+        let beside = self.wal.checkpoint_bytes_max()?;
+        let may_delete = !self.health.is_needed() && !self.is_mixed;
         let Some((_, old_bytes)) = self.checkpointer.last_file().filter(|_| may_delete) else {
             return Some(beside);
         };
-        let config = wal_config(&self.config);
+        let config = wal_config(self.config);
         let spare = WAL_SEGMENTS_SPARE as u64 * config.segment_bytes_first;
-        let log = if config.shares_file_system() { wal.gauges().bytes } else { 0 };
+        let log = if config.shares_file_system() { self.wal.gauges().bytes } else { 0 };
         // Leave room for the new WAL that a restart would need. And keep the checkpoint unless the
         // disk holds the snapshot twice, or the member would be full again at once.
         let once = (beside + old_bytes).saturating_sub(spare);
@@ -45,16 +59,15 @@ impl Replica {
     ///
     /// # Errors
     /// The file cannot be deleted.
-    pub(super) async fn make_disk_room(&self, wal: &Wal, bytes: u64) -> io::Result<()> {
+    pub(super) async fn make_room(self, io: &Io, bytes: u64) -> io::Result<()> {
         let is_required = || {
-            wal.checkpoint_bytes_max().is_some_and(|beside| bytes > beside)
-                && self.snapshot_bytes_max(wal) >= Some(bytes)
-                && !self.view.get().is_leader
+            self.wal.checkpoint_bytes_max().is_some_and(|beside| bytes > beside)
+                && self.snapshot_bytes_max() >= Some(bytes)
         };
         let Some((path, _)) = self.checkpointer.last_file().filter(|_| is_required()) else {
             return Ok(());
         };
-        let disk = self.io.disk();
+        let disk = io.disk();
         // Deleting a file that belongs to a copy as well would free nothing.
         let is_only_user =
             disk.is_only_name(&path).await? && !disk.shares_blocks(&path).await.unwrap_or(false);
@@ -68,7 +81,7 @@ impl Replica {
             "deleting this member's outdated checkpoint to make room for the leader's snapshot"
         );
         disk.remove(&path).await?;
-        self.checkpointer.forget_file(wal);
+        self.checkpointer.forget_file(self.wal);
         // A file system may free the blocks only when the removal is durable.
         disk.sync_dir(&self.config.directory).await
     }

@@ -23,7 +23,7 @@
 //! state's keys. If the two checkpoint files do not fit on the disk, `disk_room` first deletes the
 //! old one, and a crash before step 5 then counts as the loss of this member's log.
 
-mod disk_room;
+pub(super) mod disk_room;
 mod install;
 mod receive;
 pub(super) mod unload;

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use ringbolt_io::{Io, error_text};
 
 use super::Offer;
+use super::disk_room::DiskRoom;
 use super::unload::{self, NoMemory};
 use crate::checkpoint::{self, Header, Section, Written};
 use crate::limits::{SNAPSHOT_NO_MEMORY_PAUSE, SNAPSHOT_PAUSE};
@@ -154,8 +155,15 @@ impl Replica {
             self.signals.turn.notify();
             return Ok(0);
         }
-        if let Some(bytes) = bytes_max {
-            self.make_disk_room(wal, bytes).await?;
+        if let Some(bytes) = bytes_max.filter(|_| !self.view.get().is_leader) {
+            let room = DiskRoom {
+                config: &self.config,
+                wal,
+                checkpointer: &self.checkpointer,
+                health: &self.cluster.health,
+                is_mixed: self.is_mixed(),
+            };
+            room.make_room(&self.io, bytes).await?;
         }
         let (state, written, bytes) = self.import_and_write(wal, header, from).await?;
         self.offer_snapshot(wal, (peer, term), state, written).await.map_err(ReceiveError::Wal)?;
