@@ -110,6 +110,8 @@ impl DiskSpace<'_> {
             // Release again: the last checkpoint may have kept segments for a follower, and no
             // further checkpoint is due that would release them.
             self.checkpointer.release(self.wal);
+            // The last few appends may have sealed a segment that only a checkpoint can free.
+            self.checkpointer.recheck();
         }
         if !self.wal.admits_write(0) {
             self.reserve(state, 0);
