@@ -8,6 +8,9 @@
 //! A member without its term could vote twice in a term, or follow a deposed leader. Any candidate
 //! that it voted for has at least that term, so the highest term of all voters is a safe start.
 //!
+//! A member that knows how far its log can have reached still votes for a candidate whose log
+//! reaches as far, since it would have done so with its whole log.
+//!
 //! If too few voters are intact to elect a leader, a recovering member votes after all, but only
 //! for a log that is as long as that of every voter. If a whole quorum is recovering, committed
 //! entries may be gone, and the winner's first entry is a *fence*, which jumps the revision ahead.
@@ -22,6 +25,9 @@ use crate::types::{Loss, Membership, Report};
 pub(crate) struct Recovery {
     own: u64,
     pub(crate) loss: Loss,
+    /// The highest (term, index) that the log can have reached, if known. It holds only for the
+    /// loss with which this member has started.
+    lost_up_to: Option<(u64, u64)>,
     /// The index that this member must hold before it may vote again: the leader's last index when
     /// it learned of the loss. It covers all that this member had acknowledged.
     pub(crate) target: Option<u64>,
@@ -38,8 +44,14 @@ pub(crate) enum Permit {
 }
 
 impl Recovery {
-    pub(crate) fn new(own: u64, loss: Loss) -> Recovery {
-        Recovery { own, loss, target: None, reports: BTreeMap::new() }
+    pub(crate) fn new(own: u64, loss: Loss, lost_up_to: Option<(u64, u64)>) -> Recovery {
+        let lost_up_to = lost_up_to.filter(|_| loss == Loss::Entries);
+        Recovery { own, loss, lost_up_to, target: None, reports: BTreeMap::new() }
+    }
+
+    /// Ends the recovery, because this member holds its target.
+    pub(crate) fn finish(&mut self) {
+        (self.loss, self.lost_up_to) = (Loss::None, None);
     }
 
     pub(crate) fn is_recovering(&self) -> bool {
@@ -63,6 +75,9 @@ impl Recovery {
         match self.loss {
             Loss::None => return Some(Permit::Lossless),
             Loss::Everything => return None,
+            Loss::Entries if self.lost_up_to.is_some_and(|last| log_end >= last) => {
+                return Some(Permit::Lossless);
+            }
             Loss::Entries => {}
         }
         let reports = self.all_reports(membership)?;

@@ -40,6 +40,8 @@ pub struct Stored {
     pub history: Option<WalTerms>,
     /// What this member may have lost.
     pub loss: Loss,
+    /// With `Loss::Entries`, the highest (term, index) that the log can have reached, if known.
+    pub lost_up_to: Option<(u64, u64)>,
 }
 
 /// The terms of applied entries that are only in the WAL.

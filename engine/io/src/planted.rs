@@ -25,6 +25,7 @@ pub enum Planted {
     PartialDeleteSeen,
     ZerosOvertakeBatch,
     CachedSegmentEndsLog,
+    DamagedTailTakenForTorn,
     ReadWithoutReadIndex,
     VoteWithLostLog,
     CommitBeforeQuorum,
@@ -73,7 +74,7 @@ pub const NAMES: [(Planted, &str); 17] = [
 ];
 
 /// The planted bugs that show only in a cluster.
-pub const CLUSTER_NAMES: [(Planted, &str); 10] = [
+pub const CLUSTER_NAMES: [(Planted, &str); 11] = [
     (Planted::ReadWithoutReadIndex, "stale read without ReadIndex"),
     (Planted::VoteWithLostLog, "vote with a lost log"),
     (Planted::CommitBeforeQuorum, "commit before quorum"),
@@ -84,6 +85,7 @@ pub const CLUSTER_NAMES: [(Planted, &str); 10] = [
     (Planted::ReadSharesEarlierIndex, "read takes the index of an earlier request"),
     (Planted::AnyAskerConfirms, "one of four followers confirms the leader"),
     (Planted::ReadIgnoresAnnouncements, "read index below a follower's commit"),
+    (Planted::DamagedTailTakenForTorn, "damaged last write taken for a torn one"),
 ];
 
 /// The planted bugs that show only after an operator's accident.

@@ -25,7 +25,8 @@ pub(super) struct Replayed {
     pub(super) has_file: bool,
     /// Whether the log has no entry from a leader, and no sign that it ever had one.
     pub(super) is_blank: bool,
-    /// Whether the previous process ran in memory mode, and so has taken its term with it.
+    /// Whether the previous process ran in memory mode, and so has taken its term with it, or its
+    /// last write has a damaged header.
     pub(super) has_lost_term: bool,
     /// Whether the state is that of a mixed cluster.
     pub(super) is_mixed: bool,

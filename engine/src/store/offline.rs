@@ -255,7 +255,7 @@ impl OfflineStore {
             Ok(state) => state,
             Err(error) => return close(&wal).await.and(Err(error)),
         };
-        let (checkpoint, may_have_lost) = (state.applied(), recovered.may_have_lost());
+        let (checkpoint, may_have_lost) = (state.applied(), recovered.shortened);
         let mut entries = std::mem::take(&mut recovered.entries);
         entries.retain(|entry| entry.index > checkpoint);
         let hard_state = recovered.hard_state;

@@ -39,7 +39,7 @@ use crate::peer::Network;
 use crate::peer::frame::Refusal;
 use crate::state::{Command, Members, RemovalStatus, State, StateConfig};
 use crate::types::{RaftIndex, Term};
-use crate::wal::{self, Batch, Entry, HardState, Identity, Recovered, Run, Wal};
+use crate::wal::{self, Batch, Doubt, Entry, HardState, Identity, Recovered, Run, Wal};
 
 /// A keyspace as it was found on disk.
 pub(crate) struct Restored {
@@ -284,8 +284,10 @@ async fn open_and_replay(
         if file.members.is_empty() {
             refuse_unreadable_member_file(io, config).await?;
         }
-        let log = replayed(&state, &recovered, stored.is_some());
+        let mut log = replayed(&state, &recovered, stored.is_some());
         let file = next_file::recall(file, &log, config.cluster.max_learners)?;
+        mixed::dismiss_doubt(&wal, &file, &mut recovered).await?;
+        log.has_lost_term |= recovered.doubt == Some(Doubt::Everything);
         let mut forced = None;
         if let Some(force) = force {
             let late = force.ask_late(io, config, network, &file, log.has_file).await?;
@@ -377,7 +379,7 @@ pub(crate) async fn replay_committed(
 /// Whether the log has no entry from a leader, and no sign that it ever had one.
 fn is_blank(recovered: &Recovered) -> bool {
     let has_led = recovered.log.runs().any(|run| run.term > Term(1));
-    !has_led && recovered.checkpoint.is_none() && !recovered.may_have_lost()
+    !has_led && recovered.checkpoint.is_none() && !recovered.shortened
 }
 
 /// Removes compacted history while the store is near its quota. Replayed history counts against the
@@ -463,7 +465,7 @@ pub(super) async fn refuse_stale_wal(
 ) -> Result<(), OpenError> {
     // After a known loss a checkpoint may be ahead of the WAL. The jump of the revision then tells
     // the clients.
-    if recovered.may_have_lost() {
+    if recovered.shortened {
         return Ok(());
     }
     let files = checkpoint::list(io, directory).await;

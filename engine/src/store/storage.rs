@@ -8,7 +8,9 @@ use super::config::{OpenError, ReplicaConfig};
 use crate::limits::REVISIONS_RESERVED_BLOCK;
 use crate::state::LogEntry;
 use crate::types::{RaftIndex, Revision, Term};
-use crate::wal::{Batch, CheckpointDirectory, Entry, HardState, Identity, Recovered, WalConfig};
+use crate::wal::{
+    Batch, CheckpointDirectory, Doubt, Entry, HardState, Identity, Recovered, WalConfig,
+};
 
 /// The bytes that an entry may have in addition to its request.
 pub(crate) const ENTRY_SLACK_BYTES: usize = 64 * 1024;
@@ -104,7 +106,18 @@ pub(crate) fn stored(
         vote: recovered.hard_state.vote,
         commit: recovered.hard_state.commit.0,
     };
-    Ok(consensus::Stored { base, hard_state, entries, membership, ..consensus::Stored::default() })
+    let lost_up_to = match recovered.doubt {
+        Some(Doubt::UpTo(term, index)) if !recovered.shortened => Some((term.0, index.0)),
+        _ => None,
+    };
+    Ok(consensus::Stored {
+        base,
+        hard_state,
+        entries,
+        membership,
+        lost_up_to,
+        ..consensus::Stored::default()
+    })
 }
 
 /// The revision ceiling to reserve when the store is at `revision`.

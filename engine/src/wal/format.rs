@@ -28,7 +28,10 @@
 //!        96  4  body bytes, without padding
 //!       100  8  previous write    in a start batch, when this run last wrote to the previous
 //!                                 segment, in nanoseconds since 1970; else 0
-//!       108 20  zeros
+//!       108  4  blank sectors     how many pieces of 512 bytes (128 if packed) have a part of the
+//!                                 records, but only zeros; an interrupted write leaves more
+//!       112  8  highest term      of the entries and checkpoints in the batch, ordered by term and
+//!       120  8  highest index     then by index. Releases up to 0.5.0 wrote zeros from 108 on
 //!       128     records
 //!
 //! record  0  1  type: 1 entry, 2 checkpoint, 3 start
@@ -44,7 +47,8 @@
 //! A batch is valid if both checksums match, its log id and salt are those of the segment, and its
 //! sequence and chain follow from the previous batch. An invalid batch above the watermark is a
 //! torn tail: zeros (never written), another salt (an earlier generation of a recycled segment), or
-//! a checksum mismatch. Checksums are CRC-32 with the IEEE polynomial (`crc32fast`).
+//! a checksum mismatch, which `recovery::tail` judges. Checksums are CRC-32 with the IEEE
+//! polynomial (`crc32fast`).
 
 use bytes::Bytes;
 use ringbolt_io::WallTime;
@@ -61,7 +65,7 @@ pub const BLOCK_BYTES: usize = 4096;
 pub const VERSION: u16 = 1;
 /// The format version of a batch whose size is only a multiple of `HEADER_BYTES`.
 pub const VERSION_PACKED: u16 = 2;
-/// Size of a batch header, including reserved bytes.
+/// Size of a batch header.
 pub const HEADER_BYTES: usize = 128;
 /// Size of a record's type, kind and length fields.
 pub const RECORD_HEADER_BYTES: usize = 8;
@@ -71,7 +75,8 @@ pub const ENTRY_OVERHEAD_BYTES: usize = RECORD_HEADER_BYTES + 16;
 pub const BATCH_RECORDS_MAX: usize = 0xffff;
 
 const MAGIC: [u8; 4] = *b"RBWB";
-const HEADER_USED_BYTES: usize = 108;
+/// The smallest unit that a disk writes completely or not at all.
+const SECTOR_BYTES: usize = 512;
 const CHECKPOINT_FIXED_BYTES: usize = 24;
 const START_BYTES: usize = 32;
 
@@ -81,7 +86,7 @@ const TYPE_START: u8 = 3;
 
 const _: () = assert!(HEADER_BYTES + RECORD_HEADER_BYTES + START_BYTES <= BLOCK_BYTES);
 const _: () = assert!(BLOCK_BYTES.is_multiple_of(HEADER_BYTES));
-const _: () = assert!(HEADER_USED_BYTES <= HEADER_BYTES);
+const _: () = assert!(SECTOR_BYTES.is_multiple_of(HEADER_BYTES));
 
 /// The header of a batch. The module's diagram describes the fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -136,6 +141,8 @@ pub struct Decoded {
 pub struct Peek {
     pub header: Header,
     pub version: u16,
+    /// No entry or checkpoint of the batch has a higher term, or that term and a higher index.
+    pub highest: (Term, RaftIndex),
     /// Encoded size of the batch, including padding.
     pub size: usize,
 }
@@ -154,6 +161,15 @@ impl Record {
                 Record::Checkpoint(checkpoint) => CHECKPOINT_FIXED_BYTES + checkpoint.file.len(),
                 Record::Start(_) => START_BYTES,
             }
+    }
+
+    /// The term and index of an entry or a checkpoint.
+    fn position(&self) -> Option<(Term, RaftIndex)> {
+        match self {
+            Record::Entry(entry) => Some((entry.term, entry.index)),
+            Record::Checkpoint(checkpoint) => Some((checkpoint.term, checkpoint.index)),
+            Record::Start(_) => None,
+        }
     }
 
     /// The Raft entry, if this is an entry record.
@@ -208,7 +224,6 @@ pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
     assert!(version == VERSION || into.len() == packed_size(body_bytes), "the size of a batch");
     let count = u16::try_from(records.len()).expect("at most BATCH_RECORDS_MAX records");
     let body_bytes = u32::try_from(body_bytes).expect("a record is below WAL_RECORD_BYTES_MAX");
-    into[..HEADER_BYTES].fill(0);
     let mut out = Encoder { bytes: into, at: 0 };
     out.put(&MAGIC);
     out.put(&version.to_le_bytes());
@@ -230,14 +245,40 @@ pub fn encode(header: &Header, records: &[Record], into: &mut [u8]) -> u64 {
     }
     out.put(&body_bytes.to_le_bytes());
     out.put_u64(header.previous_write.0);
-    assert_eq!(out.at, HEADER_USED_BYTES, "the header matches its diagram");
-    out.at = HEADER_BYTES;
+    out.put(&[0; 4]);
+    let (term, index) = records.iter().filter_map(Record::position).max().unwrap_or_default();
+    out.put_u64(term.0);
+    out.put_u64(index.0);
+    assert_eq!(out.at, HEADER_BYTES, "the header matches its diagram");
     for record in records {
         encode_record(record, &mut out);
     }
     let end = out.at;
     into[end..].fill(0);
+    let blank = count_blank_sectors(into);
+    into[108..112].copy_from_slice(&blank.to_le_bytes());
     seal(into)
+}
+
+/// Counts the sectors of a batch that have a part of its records, but only zeros.
+fn count_blank_sectors(batch: &[u8]) -> u32 {
+    let body_bytes = usize::try_from(u32_at(batch, 96)).expect("32 bits fit");
+    // A packed batch is not aligned to the disk's sectors, so it counts smaller pieces.
+    let unit = if u16_at(batch, 4) == VERSION_PACKED { HEADER_BYTES } else { SECTOR_BYTES };
+    let sectors = batch[..HEADER_BYTES + body_bytes].chunks(unit);
+    sectors.map(|sector| u32::from(sector.iter().all(|byte| *byte == 0))).sum()
+}
+
+/// Whether a part of a batch still has what the file held before, so that its write did not finish:
+/// a blank sector too many, or a header of an earlier generation. The converse does not hold,
+/// because old entry data looks like damage. `batch` must have exactly the size that `peek`
+/// returned with `header`.
+#[must_use]
+pub fn is_unfinished(header: &Header, batch: &[u8]) -> bool {
+    let is_older = |it: Peek| it.header.log_id == header.log_id && it.header.salt != header.salt;
+    let mut candidates = batch.chunks(HEADER_BYTES).filter(|bytes| bytes.starts_with(&MAGIC));
+    count_blank_sectors(batch) > u32_at(batch, 108)
+        || candidates.any(|bytes| peek(bytes).is_ok_and(is_older))
 }
 
 /// Fills in both checksums and returns the chain value.
@@ -322,7 +363,12 @@ pub fn peek(block: &[u8]) -> Result<Peek, DecodeError> {
             .map_err(DecodeError)?;
     }
     let size = if version == VERSION_PACKED { packed_size } else { batch_size };
-    Ok(Peek { header, version, size: size(body_bytes) })
+    let lacks_entries = sequence == segment_sequence || u16_at(block, 6) == 0;
+    let highest = match (u64_at(block, 112), u64_at(block, 120)) {
+        (0, 0) if !lacks_entries => (term, RaftIndex(COUNTER_MAX)), // It was not recorded.
+        (term, index) => (Term(term), RaftIndex(index)),
+    };
+    Ok(Peek { header, version, highest, size: size(body_bytes) })
 }
 
 /// Verifies and decodes a batch. `batch` must have exactly the size that `peek` returned.
@@ -336,7 +382,7 @@ pub fn decode_with(
     batch: &[u8],
     keep: impl FnOnce(&[u8]) -> Bytes,
 ) -> Result<Decoded, DecodeError> {
-    let Peek { header, version, size } = peek(batch)?;
+    let Peek { header, version, size, .. } = peek(batch)?;
     assert_eq!(batch.len(), size, "the caller passes the size from peek");
     let stored = u32_at(batch, 12);
     let computed = crc32fast::hash(&batch[HEADER_BYTES..]);

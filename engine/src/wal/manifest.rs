@@ -11,7 +11,8 @@
 //!         6  2  segment count, n
 //!         8  4  crc32 of bytes 0..8 and 12..4096
 //!        12  1  mode: 0 safe, 1 unsafe-no-fsync, 2 memory
-//!        13  1  flags: 1 clean shutdown, 2 history was shortened and not fenced yet
+//!        13  1  flags: 1 clean shutdown, 2 history was shortened and not fenced yet,
+//!               4 entries are in doubt, 8 entries, term and vote are in doubt
 //!        14  2  zeros
 //!        16  8  serial of this slot write
 //!        24  8  epoch
@@ -29,6 +30,7 @@
 //!       120  8  zeros; ignored, because earlier releases have a time here
 //!       128 16n segments: 4 number, 4 size in blocks, 8 salt. First those in use, oldest first,
 //!               then the prepared one, then the free ones with salt 0
+//!      4080 16  with flag 4, the term and the index of the last entry in doubt
 //! ```
 
 use std::collections::BTreeSet;
@@ -40,9 +42,9 @@ use ringbolt_io::{AlignedBuffer, Durability, File, error_text};
 use crate::codec::{header_checksum, u16_at, u32_at, u64_at};
 use crate::corruption::Corruption;
 use crate::limits::{COUNTER_MAX, WAL_SEGMENT_NUMBER_MAX, WAL_SEGMENTS_MAX};
-use crate::types::{ClusterId, MemberId, Revision};
+use crate::types::{ClusterId, MemberId, RaftIndex, Revision, Term};
 use crate::wal::format::BLOCK_BYTES;
-use crate::wal::types::{Identity, Mode, OpenError};
+use crate::wal::types::{Doubt, Identity, Mode, OpenError};
 
 /// File name of the manifest in the WAL directory.
 pub const MANIFEST_FILE: &str = "mark";
@@ -55,8 +57,11 @@ const FIXED_BYTES: usize = 128;
 const SEGMENT_BYTES: usize = 16;
 const FLAG_CLEAN: u8 = 1;
 const FLAG_SHORTENED: u8 = 2;
+const FLAG_DOUBTS_ENTRIES: u8 = 4;
+const FLAG_DOUBTS_EVERYTHING: u8 = 8;
+const DOUBT_OFFSET: usize = SLOT_BYTES - 16;
 
-const _: () = assert!(FIXED_BYTES + WAL_SEGMENTS_MAX * SEGMENT_BYTES <= SLOT_BYTES);
+const _: () = assert!(FIXED_BYTES + WAL_SEGMENTS_MAX * SEGMENT_BYTES <= DOUBT_OFFSET);
 
 /// An entry of the manifest's segment list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +98,8 @@ pub struct Manifest {
     /// Acknowledged writes may have been lost, and the revision fence (the jump of the revision
     /// that must follow such a loss) is not recorded yet.
     pub shortened: bool,
+    /// What a dropped tail may have held, until the member has fenced or caught up.
+    pub doubt: Option<Doubt>,
     /// No revision above this one was ever issued.
     pub revision_ceiling: Revision,
     /// All batches up to this sequence number are durable.
@@ -141,6 +148,7 @@ impl Manifest {
             mode,
             clean_shutdown: false,
             shortened: false,
+            doubt: None,
             revision_ceiling: Revision(0),
             watermark: 0,
             end_sequence: 0,
@@ -160,7 +168,11 @@ impl Manifest {
             Mode::NoFsync => 1,
             Mode::Memory => 2,
         };
-        let mut flags = 0;
+        let (mut flags, last_in_doubt) = match self.doubt {
+            None => (0, [0, 0]),
+            Some(Doubt::UpTo(term, index)) => (FLAG_DOUBTS_ENTRIES, [term.0, index.0]),
+            Some(Doubt::Everything) => (FLAG_DOUBTS_EVERYTHING, [0, 0]),
+        };
         if self.clean_shutdown {
             flags |= FLAG_CLEAN;
         }
@@ -190,7 +202,8 @@ impl Manifest {
             out.extend_from_slice(&segment.blocks.to_le_bytes());
             out.extend_from_slice(&segment.salt.to_le_bytes());
         }
-        out.resize(SLOT_BYTES, 0);
+        out.resize(DOUBT_OFFSET, 0);
+        out.extend(last_in_doubt.into_iter().flat_map(u64::to_le_bytes));
         let checksum = header_checksum(&out);
         out[8..12].copy_from_slice(&checksum.to_le_bytes());
         out
@@ -254,6 +267,7 @@ impl Manifest {
             mode,
             clean_shutdown: slot[13] & FLAG_CLEAN != 0,
             shortened: slot[13] & FLAG_SHORTENED != 0,
+            doubt: decode_doubt(slot),
             revision_ceiling: Revision(u64_at(slot, 80).cast_signed()),
             watermark: u64_at(slot, 88),
             end_sequence: u64_at(slot, 96),
@@ -262,6 +276,14 @@ impl Manifest {
             segments,
         }))
     }
+}
+
+fn decode_doubt(slot: &[u8]) -> Option<Doubt> {
+    if slot[13] & FLAG_DOUBTS_EVERYTHING != 0 {
+        return Some(Doubt::Everything);
+    }
+    let (term, index) = (u64_at(slot, DOUBT_OFFSET), u64_at(slot, DOUBT_OFFSET + 8));
+    (slot[13] & FLAG_DOUBTS_ENTRIES != 0).then_some(Doubt::UpTo(Term(term), RaftIndex(index)))
 }
 
 /// Segment numbers must be in range and unique.
@@ -410,6 +432,7 @@ mod tests {
             mode: Mode::NoFsync,
             clean_shutdown: true,
             shortened: true,
+            doubt: None,
             revision_ceiling: Revision(0x18),
             watermark: 0x19,
             end_sequence: 0x1a,

@@ -25,9 +25,10 @@
 //!   header's watermark covers only earlier batches. Asserted in `WalState::encode_batch`. Tests:
 //!   the golden tests of both modules, `one_manifest_slot_is_enough`.
 //! - W6 A bad batch at or below the watermark fails the open; above it, the batch is a torn tail
-//!   and is dropped. Recovery makes the batches it read durable and continues in a new segment:
-//!   `recovery::scan::walk`, `open::open`. Tests: `tests/corruption`, `tests/crash`. A copy of a
-//!   running WAL is repaired before it is opened: `repair::copy`.
+//!   and is dropped. If it may have been complete, the manifest records a `Doubt` first. Recovery
+//!   makes the batches it read durable and continues in a new segment: `recovery::scan::walk`,
+//!   `recovery::tail`, `open::open`. Tests: `tests/corruption`, `tests/tail`, `tests/crash`. A copy
+//!   of a running WAL is repaired before it is opened: `repair::copy`.
 //! - W7 A failed WAL write or sync stops the WAL, as does a disk error that leaves it without a
 //!   segment to write to. ENOSPC outside a WAL write does not: `Shared::poll_in_flight`,
 //!   `Shared::fail`, `supply::supply_segment`. Tests: `tests/crash`,
@@ -85,7 +86,7 @@ pub use recovery::feed::Feed;
 pub use recovery::reread::Rereader;
 pub use segment::is_segment;
 pub use types::{
-    Batch, Checkpoint, CheckpointDirectory, Entry, Failure, Gauges, HardState, Identity, Mode,
-    OpenError, Recovered, RepairHints, Ticket, TornTail, WalConfig,
+    Batch, Checkpoint, CheckpointDirectory, Doubt, Entry, Failure, Gauges, HardState, Identity,
+    Mode, OpenError, Recovered, RepairHints, Ticket, TornTail, WalConfig,
 };
 pub use writer::Wal;

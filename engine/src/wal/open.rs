@@ -30,6 +30,7 @@ use crate::wal::recovery::load::{make_durable, scan_listed};
 use crate::wal::recovery::replay::{Content, replay};
 use crate::wal::recovery::resume::{Scanned, resume};
 use crate::wal::recovery::scan::{Scan, Walk, walk};
+use crate::wal::recovery::tail;
 use crate::wal::recovery::unlisted::refuse_later_segments;
 use crate::wal::repair::copy::file_id;
 use crate::wal::repair::{scan_salvaged, write_rebuilt_manifest};
@@ -154,8 +155,7 @@ pub(super) async fn open(
     let reading = Context::reading(io, directory, &config);
     let context = Context { lock_deadline: deadline, is_read_only: false, feed, ..reading };
     if doubts_cache {
-        // Evict the doubtful pages now. This open rewrites the manifest, so the next start would no
-        // longer see a reason to distrust them.
+        // Evict these pages now: the next start sees a new manifest, and no reason to doubt them.
         distrust_all(&context).await?;
     }
     let (scanned, mut content) = match loss {
@@ -172,7 +172,8 @@ pub(super) async fn open(
     }
     sync_segments(&context, &scanned).await?;
     manifest_file.sync_slots(&manifest).await.map_err(io_error(&path))?;
-    let torn_tail = torn_tail(&manifest, &scanned.walk);
+    let torn_tail = torn_tail(&manifest, loss, &scanned, &mut content);
+    state.doubt = state.doubt.max(torn_tail.as_ref().and_then(|tail| tail.doubt));
     resume(&context, &mut state, &mut manifest_file, &manifest, scanned, &content).await?;
     let recovered = recovered(&manifest, &state, content, torn_tail);
     Ok(Opened { state, manifest_file, recovered })
@@ -308,14 +309,15 @@ fn misses_durable_batches(walk: &Walk, manifest: &Manifest) -> bool {
     last < walk.watermark || (manifest.clean_shutdown && last != manifest.end_sequence)
 }
 
-fn torn_tail(manifest: &Manifest, walk: &Walk) -> Option<TornTail> {
-    let is_torn = walk.torn && !manifest.clean_shutdown;
-    is_torn.then(|| TornTail {
-        file: walk.stop.file.clone(),
-        offset: walk.stop.offset,
-        sequence: walk.end.map_or(0, |(sequence, _)| sequence),
-        found: walk.stop.found.clone(),
-    })
+/// The tail that a crash has left. A repair has none, because it records a loss in any case.
+fn torn_tail(
+    manifest: &Manifest,
+    loss: LossPolicy<'_>,
+    Scanned { scans, walk }: &Scanned,
+    content: &mut Content,
+) -> Option<TornTail> {
+    let may_be_torn = !manifest.clean_shutdown && matches!(loss, LossPolicy::Refuse);
+    may_be_torn.then(|| tail::judge(scans, walk, content))?
 }
 
 fn recovered(
@@ -335,6 +337,7 @@ fn recovered(
         identity: manifest.identity,
         incarnation: state.constants.incarnation,
         shortened: state.shortened,
+        doubt: state.doubt,
         torn_tail,
         log: content.log,
     }

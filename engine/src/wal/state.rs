@@ -30,7 +30,7 @@ use crate::wal::manifest::{Manifest, SegmentEntry};
 use crate::wal::revisions::RevisionCeiling;
 use crate::wal::segment::{FreeSegment, Segment, segment_bytes_for};
 use crate::wal::types::{
-    Batch, Checkpoint, Entry, Failure, Gauges, HardState, Identity, Mode, Ticket, WalConfig,
+    Batch, Checkpoint, Doubt, Entry, Failure, Gauges, HardState, Identity, Mode, Ticket, WalConfig,
 };
 use crate::wal::zeroing::Zeroing;
 
@@ -154,6 +154,7 @@ pub(super) struct WalState {
     // Manifest fields and shutdown.
     pub revision_ceiling: RevisionCeiling,
     pub shortened: bool,
+    pub doubt: Option<Doubt>,
     pub failure: Option<Failure>,
     pub stopping: bool,
 }
@@ -215,6 +216,7 @@ impl WalState {
             backup_crowds_disk: false,
             revision_ceiling: RevisionCeiling::new(manifest.revision_ceiling),
             shortened: manifest.shortened,
+            doubt: manifest.doubt,
             failure: None,
             stopping: false,
         }
@@ -696,6 +698,7 @@ impl WalState {
             mode: self.config.mode,
             clean_shutdown: false,
             shortened: self.shortened,
+            doubt: self.doubt,
             revision_ceiling: self.revision_ceiling.requested(),
             watermark: self.watermark(),
             end_sequence: self.last_sequence,

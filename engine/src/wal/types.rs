@@ -194,7 +194,17 @@ pub struct RepairHints<'a> {
     pub revision: Revision,
 }
 
-/// An incomplete write above the watermark, which recovery dropped.
+/// What a member may have acknowledged in batches that recovery dropped, because they may have been
+/// damaged after a complete write. A greater value includes a lesser one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Doubt {
+    /// Entries up to this term and index.
+    UpTo(Term, RaftIndex),
+    /// Any entries, and a term and vote, because a batch's header is damaged.
+    Everything,
+}
+
+/// The incomplete or damaged batches above the watermark, which recovery dropped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
     /// The segment that holds it.
@@ -205,6 +215,8 @@ pub struct TornTail {
     pub sequence: u64,
     /// A description of the bytes at `offset`.
     pub found: String,
+    /// What may have been acknowledged among them.
+    pub doubt: Option<Doubt>,
 }
 
 /// The contents and history of a WAL, as recovery found them.
@@ -234,7 +246,10 @@ pub struct Recovered {
     /// Acknowledged history may have been lost (through `accept_loss`, a power loss in `NoFsync`
     /// mode or a restart in memory mode), and no revision fence has been recorded since.
     pub shortened: bool,
-    /// The incomplete write that was dropped, if any.
+    /// What this or an earlier recovery may have lost with a dropped tail. It lasts as long as
+    /// `shortened`, but an ordinary power cut can cause it, so it must not lead to a refusal.
+    pub doubt: Option<Doubt>,
+    /// The tail that this recovery dropped, if any.
     pub torn_tail: Option<TornTail>,
 }
 
@@ -252,7 +267,7 @@ impl Recovered {
     /// crashes until `Wal::record_fence` is called.
     #[must_use]
     pub fn may_have_lost(&self) -> bool {
-        self.shortened
+        self.shortened || self.doubt.is_some()
     }
 }
 

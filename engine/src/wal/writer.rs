@@ -486,13 +486,14 @@ impl Wal {
         Ok(())
     }
 
-    /// Clears the manifest's `shortened` flag. Call it once the revision fence, which jumps the
-    /// revision ahead after a loss, is committed. Durable on return.
+    /// Clears the manifest's `shortened` flag and its doubt. Call it once the revision fence, which
+    /// jumps the revision ahead after a loss, is committed. Durable on return.
     ///
     /// # Errors
     /// The failure that stopped the WAL.
     pub async fn record_fence(&self) -> Result<(), Failure> {
         self.shared.state.borrow_mut().shortened = false;
+        self.shared.state.borrow_mut().doubt = None;
         self.write_manifest().await
     }
 

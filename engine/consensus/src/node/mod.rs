@@ -28,7 +28,7 @@ use crate::message::{Message, MessageKind};
 use crate::read_index::ReadIndexQueue;
 use crate::recovery::{Permit, Recovery};
 use crate::types::{
-    Config, DeferredMessages, Effects, HardState, Inputs, Loss, Membership, Role, Status, Stored,
+    Config, DeferredMessages, Effects, HardState, Inputs, Membership, Role, Status, Stored,
 };
 
 /// The Raft state machine of one member. It stays on its replica's shard. A step never blocks, and
@@ -111,7 +111,7 @@ impl Node {
             raw,
             random: config.seed,
             membership: stored.membership,
-            recovery: Recovery::new(config.id, stored.loss),
+            recovery: Recovery::new(config.id, stored.loss, stored.lost_up_to),
             backoff: Backoff::new(config.election_ticks, hard_state.term),
             ticks: 0,
             heard: BTreeMap::new(),
@@ -462,7 +462,7 @@ impl Node {
         let log = &self.raw.raft.raft_log;
         let held = log.committed.min(log.persisted);
         if self.recovery.target.is_some_and(|target| held >= target) {
-            self.recovery.loss = Loss::None;
+            self.recovery.finish();
         }
         if self.is_leader() && self.has_commit_notices {
             self.notify_followers(&mut effects.send);

@@ -51,6 +51,29 @@ fn a_member_that_lost_its_log_elects_nobody_until_it_has_caught_up() {
     (1..=3).for_each(|id| assert_eq!(payloads(&group, id), [b"a"]));
 }
 
+/// Restarts a member without its last entry, whose position it knows.
+fn drop_last_entry(group: &mut Group, id: u64) {
+    let member = group.members.get_mut(&id).expect("a member");
+    let last = member.disk.entries.pop().expect("an entry");
+    (member.disk.loss, member.disk.lost_up_to) = (Loss::Entries, Some((last.term, last.index)));
+    member.applied.clear();
+    member.crash(id);
+}
+
+#[test]
+fn a_member_that_knows_what_it_lost_votes_only_for_a_log_that_has_it() {
+    let (mut group, [leader, holder, behind]) = committed_on_two();
+    drop_last_entry(&mut group, holder);
+    group.cut = vec![leader];
+    run(&mut group, 60);
+    assert_eq!(group.leader(), None, "either candidate would lose the entry");
+    group.cut = vec![behind];
+    run(&mut group, 60);
+    assert_eq!(group.leader(), Some(leader), "the third voter is not needed");
+    assert_eq!(payloads(&group, holder), [b"a"]);
+    assert!(!group.members[&holder].node.is_recovering());
+}
+
 /// A second process with the member's id has acknowledged entries while the original was cut off.
 /// When the original returns, the leader must forget those acknowledgements.
 #[test]

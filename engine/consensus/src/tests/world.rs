@@ -27,6 +27,7 @@ pub(super) struct Disk {
     pub(super) entries: Vec<Entry>,
     pub(super) hard_state: HardState,
     pub(super) loss: Loss,
+    pub(super) lost_up_to: Option<(u64, u64)>,
     /// Whether the member has the shortcuts turned off at its next start.
     pub(super) declines_shortcuts: bool,
 }
@@ -58,6 +59,7 @@ pub(super) fn node(id: u64, voters: &[u64], seed: u64, disk: &Disk) -> Node {
         membership: Membership::of_voters(voters),
         history: None,
         loss: disk.loss,
+        lost_up_to: disk.lost_up_to,
     };
     let mut node = Node::new(config, stored).expect("the configuration is right");
     node.allow_shortcuts(true);

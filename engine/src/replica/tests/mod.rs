@@ -15,6 +15,7 @@ mod fullness;
 mod gone;
 pub(super) mod harness;
 mod keyspaces;
+mod last_write;
 mod links;
 mod log_export;
 mod memory;

@@ -41,13 +41,14 @@ fn batch(header: &Header, records: &[Record]) -> (Vec<u8>, u64) {
 fn golden() {
     let (bytes, chain) = batch(&header(), &records());
     let mut expected = b"RBWB\x01\x00\x03\x00".to_vec();
-    expected.extend_from_slice(&[0x62, 0x39, 0x1d, 0x05]);
+    expected.extend_from_slice(&[0xc9, 0x47, 0x25, 0xf0]);
     expected.extend_from_slice(&[0x82, 0x41, 0x4f, 0xc2]);
     for number in 0x11..=0x1au64 {
         expected.extend_from_slice(&number.to_le_bytes());
     }
     expected.extend_from_slice(&(40u32 + 28 + 45).to_le_bytes());
-    expected.resize(HEADER_BYTES, 0);
+    expected.resize(112, 0);
+    expected.extend_from_slice(&[0x26, 0, 0, 0, 0, 0, 0, 0, 0x25, 0, 0, 0, 0, 0, 0, 0]);
     expected.extend_from_slice(&[3, 0, 0, 0, 32, 0, 0, 0]);
     for number in 0x21..=0x24u64 {
         expected.extend_from_slice(&number.to_le_bytes());
@@ -61,7 +62,17 @@ fn golden() {
     expected.extend_from_slice(b"37.checkpoint");
     expected.resize(BLOCK_BYTES, 0);
     assert_eq!(bytes, expected);
-    assert_eq!(chain, 0x051d_3962_c24f_4182, "header's checksum, then the body's");
+    assert_eq!(chain, 0xf025_47c9_c24f_4182, "header's checksum, then the body's");
+}
+
+/// Releases up to 0.5.0 did not record a batch's highest entry, so it may be any of its term.
+#[test]
+fn a_header_without_the_highest_entry_is_read() {
+    let (mut bytes, _) = batch(&header(), &records());
+    bytes[108..HEADER_BYTES].fill(0);
+    assert_eq!(seal(&mut bytes), 0x051d_3962_c24f_4182);
+    assert_eq!(decode(&bytes).map(|read| read.records), Ok(records()));
+    assert_eq!(peek(&bytes).map(|seen| seen.highest), Ok((Term(0x18), RaftIndex(COUNTER_MAX))));
 }
 
 /// The checksums cover every byte, including the padding.

@@ -5,6 +5,7 @@
 //! - `cached` checks that direct reads confirm what came from the page cache.
 //! - `unlisted` checks that no other segment continues it.
 //! - `replay` turns the batches into the log's outline, hard state and a checkpoint record.
+//! - `tail` decides whether the batches after the end may have been acknowledged.
 //! - `resume` prepares for appends, with a segment from `allocate`; `holes` allocates the segments
 //!   again if a copy has made them sparse.
 //!
@@ -25,4 +26,5 @@ pub mod reread;
 pub mod resume;
 pub mod scan;
 pub mod search;
+pub mod tail;
 pub mod unlisted;

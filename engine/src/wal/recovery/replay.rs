@@ -69,6 +69,17 @@ impl Content {
         self.log.last_index().max(checkpoint).unwrap_or_default().0
     }
 
+    /// The term and index of the last entry or of the checkpoint, whichever is higher.
+    pub fn last_position(&self) -> (Term, RaftIndex) {
+        let checkpoint = self.checkpoint.as_ref().map(|it| (it.term, it.index));
+        self.log
+            .runs()
+            .next_back()
+            .map(|run| (run.term, run.last))
+            .max(checkpoint)
+            .unwrap_or_default()
+    }
+
     /// Reads the entries from the segments that were replayed, unless they are loaded.
     ///
     /// # Errors

@@ -44,8 +44,6 @@ pub struct Walk {
     pub watermark: u64,
     /// Where the chain ends and why. Reported as corruption if that is too early.
     pub stop: Corruption,
-    /// There is evidence of a write after the end of the chain.
-    pub torn: bool,
 }
 
 impl Scan {
@@ -67,7 +65,8 @@ impl Scan {
 
     /// All intact headers, including those of batches with a bad body.
     pub fn headers(&self) -> impl Iterator<Item = &Header> {
-        self.contents.batches.iter().map(|(_, batch)| &batch.header).chain(&self.contents.torn)
+        let torn = self.contents.torn.iter().map(|(_, batch)| &batch.peek.header);
+        self.contents.batches.iter().map(|(_, batch)| &batch.header).chain(torn)
     }
 
     /// The offset after the first `count` batches.
@@ -82,11 +81,18 @@ impl Scan {
         rejected.map(|(_, found)| found.as_str())
     }
 
+    /// Whether the bytes at `offset` resemble a batch header, but are not a valid one.
+    pub fn is_garbled_at(&self, offset: u64) -> bool {
+        self.gap_at(offset).is_some_and(|gap| gap.resembles_header && !gap.unwritten)
+            && self.contents.torn.iter().all(|(at, _)| *at != offset)
+    }
+
     fn gap_at(&self, offset: u64) -> Option<&Gap> {
         self.contents.gaps.iter().find(|(at, _)| *at == offset).map(|(_, gap)| gap)
     }
 
-    fn is_unwritten_at(&self, offset: u64) -> bool {
+    /// Whether this generation of the segment has certainly left no bytes at `offset`.
+    pub fn is_unwritten_at(&self, offset: u64) -> bool {
         self.gap_at(offset).is_none_or(|gap| gap.unwritten)
     }
 }
@@ -239,10 +245,7 @@ pub fn walk(scans: &mut [Scan], manifest: &Manifest) -> Walk {
     let stop = stop.unwrap_or_else(|| {
         Corruption::new(Path::new(MANIFEST_FILE), 0, "a segment", "none in the list")
     });
-    let torn = accepted.iter().zip(scans.iter()).any(|(count, scan)| {
-        scan.contents.batches.len() > *count || !scan.is_unwritten_at(scan.size_of(*count))
-    });
-    Walk { accepted, end, watermark, stop, torn }
+    Walk { accepted, end, watermark, stop }
 }
 
 /// Drops the batches that an earlier recovery cut off, with their watermarks: those at or above the
@@ -253,7 +256,7 @@ fn drop_truncated_batches(scans: &mut [Scan]) {
         let first = scan.first_sequence();
         let before = scan.headers().count();
         scan.contents.batches.retain(|(_, batch)| batch.header.sequence < limit);
-        scan.contents.torn.retain(|header| header.sequence < limit);
+        scan.contents.torn.retain(|(_, batch)| batch.peek.header.sequence < limit);
         // Keep the flag once set: a repair walks the same scans more than once.
         scan.truncated |= scan.headers().count() < before;
         limit = first.map_or(limit, |first| first.min(limit));

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use ringbolt_io::AlignedBuffer;
 
 use crate::limits::WAL_READ_BYTES;
+use crate::types::{RaftIndex, Term};
 use crate::wal::format::{
-    BLOCK_BYTES, Decoded, Header, Record, SegmentStart, block_padding, decode_with,
-    is_known_version, next_candidate, peek, resembles_header,
+    BLOCK_BYTES, Decoded, Header, Peek, Record, SegmentStart, block_padding, decode_with,
+    is_known_version, is_unfinished, next_candidate, peek, resembles_header,
 };
 use crate::wal::outline::Run;
 use crate::wal::types::{Checkpoint, Entry, Identity, OpenError};
@@ -23,8 +24,8 @@ pub type Validator = (Identity, fn(Identity, &Entry) -> Result<(), String>);
 pub struct SegmentContents {
     /// The intact batches, by offset.
     pub batches: Vec<(u64, Outline)>,
-    /// Intact headers of batches with a bad body. Their watermarks still count.
-    pub torn: Vec<Header>,
+    /// The batches with an intact header and a bad body, by offset. Their watermarks still count.
+    pub torn: Vec<(u64, Torn)>,
     /// The offset and description of each gap between or after the intact batches.
     pub gaps: Vec<(u64, Gap)>,
     /// The first entry that the validator rejected: its batch's offset, and the reason. Replay
@@ -33,6 +34,14 @@ pub struct SegmentContents {
     /// The highest sequence number among the batches left over from other generations (uses) of
     /// this segment file.
     pub other_sequence: Option<u64>,
+}
+
+/// What is known of a batch with an intact header and a bad body.
+#[derive(Debug)]
+pub struct Torn {
+    pub peek: Peek,
+    /// Its write provably did not finish.
+    pub is_unfinished: bool,
 }
 
 /// What recovery keeps of an intact batch.
@@ -85,6 +94,16 @@ impl Outline {
             Some(Part::Start(start)) => Some(**start),
             _ => None,
         }
+    }
+
+    /// The highest term and index among the batch's entries and checkpoints.
+    pub fn highest(&self) -> (Term, RaftIndex) {
+        let positions = self.parts.iter().filter_map(|part| match part {
+            Part::Entries(run) => Some((run.term, run.last)),
+            Part::Checkpoint(checkpoint) => Some((checkpoint.term, checkpoint.index)),
+            Part::Start(_) => None,
+        });
+        positions.max().unwrap_or_default()
     }
 
     /// The Raft indexes of the batch's entries, in order.
@@ -156,7 +175,7 @@ enum Probe {
     Batch(Decoded),
     Gap {
         bad: Gap,
-        header: Option<Header>,
+        torn: Option<Torn>,
         skip: usize,
     },
     /// The batch continues in the next chunk.
@@ -205,12 +224,12 @@ impl Search {
                     self.after_batch = true;
                     size
                 }
-                Probe::Gap { bad, header, skip } => {
-                    self.contents.torn.extend(header);
+                Probe::Gap { bad, torn, skip } => {
                     if self.after_batch {
                         self.contents.gaps.push((self.offset, bad));
                     }
-                    self.after_batch = false;
+                    self.after_batch = torn.is_some();
+                    self.contents.torn.extend(torn.map(|torn| (self.offset, torn)));
                     skip
                 }
             };
@@ -227,10 +246,10 @@ impl Search {
     /// block boundary.
     fn probe(&mut self, buffer: &Bytes, start: usize, copies: bool) -> Result<Probe, OpenError> {
         let bytes = &buffer[start..];
-        let none = |bad, header, skip| Ok(Probe::Gap { bad, header, skip });
+        let none = |bad, torn, skip| Ok(Probe::Gap { bad, torn, skip });
         let resembles_header = resembles_header(bytes, self.salt);
-        let bad = |found: String, header, skip| {
-            none(Gap { found, unwritten: false, resembles_header }, header, skip)
+        let bad = |found: String, torn, skip| {
+            none(Gap { found, unwritten: false, resembles_header }, torn, skip)
         };
         let block = &bytes[..(bytes.len() - 1) % BLOCK_BYTES + 1];
         let unwritten = |found: &str| {
@@ -254,7 +273,7 @@ impl Search {
         if peeked.size as u64 > self.size - self.offset {
             return bad(
                 format!("a batch of {} bytes", peeked.size),
-                Some(peeked.header),
+                Some(Torn { peek: peeked, is_unfinished: false }),
                 next_candidate(block),
             );
         }
@@ -269,7 +288,11 @@ impl Search {
                 Ok(Probe::Batch(Decoded { size, ..batch }))
             }
             // The header is intact, so skip the whole body: entry data could look like a batch.
-            Err(error) => bad(error.0, Some(peeked.header), peeked.size),
+            Err(error) => {
+                let torn =
+                    Torn { peek: peeked, is_unfinished: is_unfinished(&peeked.header, batch) };
+                bad(error.0, Some(torn), peeked.size)
+            }
         }
     }
 

@@ -13,6 +13,7 @@ mod salvage;
 mod sizing;
 mod space;
 mod sparse;
+mod tail;
 mod zeroing;
 
 use std::cell::RefCell;
