@@ -21,6 +21,10 @@ $sim --members 3 --seeds 1..4 --span-s 3 --pace dense --mode safe --cluster-faul
 # A follower in memory mode gets a snapshot in place of the large entry that it has forwarded.
 $sim --members 3 --seed 18 --span-s 2 --pace dense --mode memory --cluster-faults large-entry \
     --reaches large-entries-skipped
+# A bit flips in the last write. Power cuts of all members rarely need all voters back.
+$sim --seeds 1..5 --span-s 2 --mode safe --faults kill,last-write
+$sim --members 3 --seeds 1..5 --span-s 8 --pace dense --mode safe \
+    --cluster-faults last-write,blackout --reaches last-write
 # One follower is lost while the other is lagging, slow or distant.
 $sim --members 3 --seeds 1..10 --span-s 3 --pace dense --cluster-faults bare-quorum --reaches bare-quorum
 $sim --members 3 --mixed --seeds 1..7 --span-s 12 --pace dense

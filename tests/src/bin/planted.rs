@@ -118,13 +118,14 @@ fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options:
     let mode = match bug {
         // This bug needs a member that loses its log. In safe mode, only damage does that.
         Planted::VoteWithLostLog => Some(Mode::NoFsync),
-        Planted::HungLeaderStays => Some(Mode::Safe),
+        Planted::HungLeaderStays | Planted::DamagedTailTakenForTorn => Some(Mode::Safe),
         _ => None,
     };
     let names = match bug {
         Planted::ReadWithoutReadIndex => "pause,partition",
         Planted::ReadSharesEarlierIndex | Planted::ReadIgnoresAnnouncements => "zones,slow-link",
         Planted::VoteWithLostLog => "amnesia",
+        Planted::DamagedTailTakenForTorn => "last-write",
         Planted::DeposedLeaderRevokes => "transfer,partition",
         Planted::HungLeaderStays => "hung-disk",
         Planted::ProposalResentToEtcd => "loss,transfer",

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::episodes::{FULL_LEADERS, LARGE_ENTRIES_SKIPPED, MINORITY_EPISODES};
 use super::fallout::FALLEN_OUT;
 use super::options::FAULTS;
-use super::{bare_quorum, gate, mixed, modes};
+use super::{bare_quorum, gate, last_write, mixed, modes};
 use crate::sim::auth::coverage::{self as auth, AuthCoverage};
 
 /// The situations that a batch of runs is expected to reach, besides every fault.
@@ -45,7 +45,7 @@ pub fn groups() -> Vec<Group> {
 /// The situations that are too rare for `--covered`. Runs with chosen faults reach them.
 #[must_use]
 pub fn rare_group() -> Group {
-    ("rare", vec![LARGE_ENTRIES_SKIPPED])
+    ("rare", [&[LARGE_ENTRIES_SKIPPED][..], &last_write::BLACKOUTS].concat())
 }
 
 /// The coverage counters that a batch of runs with etcd members is expected to raise.

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ringbolt_io::sim::{CrashKind, Damage, MachineId, Rng, World};
 
 use super::disturbances::draw_span;
+use super::last_write;
 use super::member::Process;
 use super::options::{Fault, up_to};
 use super::run::Run;
@@ -38,7 +39,8 @@ impl Run {
             Fault::Kill => self.crash_soon(node, CrashKind::Process, span)?,
             Fault::Power => self.crash_soon(node, CrashKind::Power, span)?,
             Fault::CrashAll => self.crash_all(),
-            Fault::Amnesia => self.amnesia()?,
+            Fault::Amnesia | Fault::LastWrite => self.amnesia(fault)?,
+            Fault::Blackout => last_write::blackout(self)?,
             Fault::Stop => self.stop(node, span),
             Fault::Disk => self.disturb_disk(node, span),
             Fault::Damage => {
@@ -115,8 +117,11 @@ impl Run {
         // A member with the bad disk always counts as having lost data, because damage can go
         // unnoticed until any later start.
         let is_suspect = |other: &usize| {
-            let has_amnesia = self.nodes[*other].member.has_amnesia.get();
-            has_amnesia || *other == node || Some(*other) == self.bad_disk
+            let member = &self.nodes[*other].member;
+            member.has_amnesia.get()
+                || member.may_doubt.get()
+                || *other == node
+                || Some(*other) == self.bad_disk
         };
         let suspects = self.current().into_iter().filter(is_suspect).count();
         !self.is_lossy(node, kind) || may_lose_majority || suspects < self.amnesiacs_for_loss()
@@ -156,10 +161,10 @@ impl Run {
         true
     }
 
-    /// Lets the smallest possible quorum commit writes. Then one of its followers loses power and
-    /// restarts, while the rest of that quorum is cut off. That follower may have forgotten the
-    /// writes, so it must not help a member that missed them to win an election.
-    fn amnesia(&mut self) -> Result<bool, String> {
+    /// Lets the smallest possible quorum commit writes. Then one of its followers loses power, or
+    /// its last write rots, and it restarts while the rest of that quorum is cut off. It may have
+    /// forgotten the writes, so it must not help a member that missed them to win an election.
+    fn amnesia(&mut self, fault: Fault) -> Result<bool, String> {
         let Some(leader) = self.leader() else { return Ok(false) };
         let mut others = self.current();
         others.retain(|node| *node != leader);
@@ -174,7 +179,11 @@ impl Run {
             return Ok(false);
         }
         self.isolate(&others, self.elections(5));
-        self.crash(forgetful, CrashKind::Power, Duration::ZERO);
+        if fault == Fault::Amnesia {
+            self.crash(forgetful, CrashKind::Power, Duration::ZERO);
+        } else if !last_write::rot(self, forgetful)? {
+            return Ok(false);
+        }
         self.run_for(self.elections(3))?;
         Ok(true)
     }
@@ -207,8 +216,8 @@ impl Run {
         true
     }
 
-    fn may_damage(&self) -> bool {
-        self.has_formed && self.amnesiacs() == 0 && !self.replacement.is_active()
+    pub(super) fn may_damage(&self) -> bool {
+        self.has_formed && last_write::doubters(self) == 0 && !self.replacement.is_active()
     }
 
     /// Damages a file of a cleanly stopped member.
@@ -237,8 +246,8 @@ impl Run {
 }
 
 /// Flips a bit or zeroes a block in a segment or a checkpoint, and returns whether it found one.
-/// The member must have stopped cleanly: after a crash, damage to the last batches would look like
-/// a torn write.
+/// The member must have stopped cleanly: after a crash, a zeroed block in the last batches would
+/// look like a torn write.
 pub(crate) fn damage_file(world: &mut World, rng: &mut Rng, node: usize, directory: &Path) -> bool {
     let machine = MachineId(node);
     let mut names = world.list(machine, directory);

@@ -46,6 +46,8 @@ pub(super) struct ObservedChanges {
     hashes: BTreeMap<u64, u64>,
     /// Whether enough members have lost data that acknowledged writes may be gone.
     pub(super) may_lose: bool,
+    /// Whether enough members may doubt their logs to cause a fence. That alone excuses no loss.
+    pub(super) may_fence: bool,
     /// A revision that must survive even if `may_lose` is set, because it is flushed on a quorum or
     /// on a voter in safe mode.
     flushed: i64,
@@ -66,6 +68,7 @@ impl ObservedChanges {
             fence: 0,
             hashes: BTreeMap::new(),
             may_lose: false,
+            may_fence: false,
             flushed: 0,
             suspicion: None,
         }
@@ -98,7 +101,10 @@ impl ObservedChanges {
     fn check_fence(&mut self, state: &State) -> Verdict {
         let fence = state.mvcc.compacted().0;
         if !self.may_lose {
-            return Err(format!("a fence to {fence}, although a quorum has lost nothing"));
+            if !self.may_fence {
+                return Err(format!("a fence to {fence}, although a quorum has lost nothing"));
+            }
+            self.note_flushed(i64::MAX);
         }
         let kept = state.mvcc.range(&KeyRange::everything(), Revision(fence), 0, Values::Full);
         let flushed = Some(self.flushed).filter(|flushed| *flushed >= self.fence.max(1));

@@ -106,6 +106,11 @@ pub(super) struct Member {
     pub(super) is_ready: Cell<bool>,
     /// The member may have lost acknowledged entries, and has not caught up since.
     pub(super) has_amnesia: Cell<bool>,
+    /// The member's last write may be torn, and it has not caught up since. It has lost nothing by
+    /// that, but may be unable to tell.
+    pub(super) may_doubt: Cell<bool>,
+    /// The disk's count of interrupted writes at the last crash.
+    pub(super) interrupted_writes: Cell<u64>,
     /// The revision up to which the process was checked.
     seen: Cell<i64>,
     /// Acknowledged writes of this member's clients.
@@ -125,6 +130,8 @@ impl Member {
             exit: RefCell::default(),
             is_ready: Cell::new(false),
             has_amnesia: Cell::new(false),
+            may_doubt: Cell::new(false),
+            interrupted_writes: Cell::new(0),
             seen: Cell::new(0),
             written: Cell::new(0),
         })
@@ -142,6 +149,11 @@ impl Member {
     /// Whether the member is in the middle of applying an entry.
     pub(super) fn is_applying(&self) -> bool {
         self.serving().is_some_and(|it| it.replica.state().is_applying())
+    }
+
+    /// Whether the process has started, and does not trust its log.
+    pub(super) fn is_recovering(&self) -> bool {
+        self.process.borrow().as_ref().is_some_and(|it| it.replica.status().is_recovering)
     }
 
     fn config(&self, settings: &Settings) -> ReplicaConfig {
@@ -189,7 +201,7 @@ impl Member {
         let process = Process { io: io.clone(), replica: replica.clone(), store: None };
         *self.process.borrow_mut() = Some(process.clone());
         let is_recovering = replica.status().is_recovering;
-        if is_recovering {
+        if is_recovering && !self.may_doubt.get() {
             self.has_amnesia.set(true);
             shared.needs_attention.set(true);
         }
@@ -206,12 +218,13 @@ impl Member {
         while replica.status().is_recovering {
             io.sleep(RECOVERY_POLL).await;
         }
-        if is_recovering {
+        if is_recovering && self.has_amnesia.get() {
             let has_lost_log = shared.settings.setup.mode != Mode::Safe;
             shared.count(if has_lost_log { "recoveries" } else { "repairs" });
         }
         self.observe(shared);
         self.has_amnesia.set(false);
+        self.may_doubt.set(false);
         shared.needs_attention.set(true);
         Ok(())
     }

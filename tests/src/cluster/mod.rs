@@ -25,6 +25,8 @@
 //! - in `episodes`, that writes and lease renewals go on within a time limit while members have bad
 //!   disks, links or clocks,
 //! - in `fallout`, that a member falls out if it is stuck behind its leader, and only then,
+//! - in `last_write`, that bit rot in one member's last write loses nothing, and that a quorum
+//!   serves after a power cut of all members, unless a torn write looks like such damage,
 //! - in `modes`, what members of different fsync modes may lose together,
 //! - in `mixed`, where some members act as etcd, that nothing is sent that would harm etcd, and
 //!   that the move from etcd finishes.
@@ -38,6 +40,7 @@ mod fallout;
 pub(crate) mod faults;
 mod gate;
 mod history;
+mod last_write;
 pub mod log;
 pub(crate) mod member;
 pub(crate) mod membership;

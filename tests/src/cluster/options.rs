@@ -49,10 +49,12 @@ pub enum Fault {
     LargeEntry,
     Zones,
     BareQuorum,
+    LastWrite,
+    Blackout,
 }
 
 /// Every fault, with its name in reports and on the command line.
-pub const FAULTS: [(Fault, &str); 28] = [
+pub const FAULTS: [(Fault, &str); 30] = [
     // Whole writes of the peer protocol are dropped, delayed or repeated.
     (Fault::Loss, "loss"),
     (Fault::Delay, "delay"),
@@ -96,6 +98,10 @@ pub const FAULTS: [(Fault, &str); 28] = [
     // An availability test in which one follower is lost while the other is lagging, slow or
     // distant.
     (Fault::BareQuorum, "bare-quorum"),
+    // As `amnesia`, but the follower is killed, and a bit of its last write flips.
+    (Fault::LastWrite, "last-write"),
+    // All members lose power while they write, and at first only a quorum comes back.
+    (Fault::Blackout, "blackout"),
 ];
 
 impl Fault {

@@ -15,6 +15,7 @@ use super::episodes::Episodes;
 use super::fallout::{self, Progress};
 use super::gate;
 use super::history::ObservedChanges;
+use super::last_write;
 use super::log;
 use super::member::{Exit, Member, Shared};
 use super::membership::{Replacement, initial_member};
@@ -293,6 +294,7 @@ impl Run {
             self.shared.count("crashes-between-slices");
         }
         self.world.crash(MachineId(node), kind);
+        last_write::note_tear(self, node);
         let node = &mut self.nodes[node];
         node.member.is_ready.set(false);
         node.member.process.take();
@@ -390,6 +392,9 @@ impl Run {
     fn track_durability(&mut self) -> Verdict {
         let (now, setup) = (self.world.now(), &self.shared.settings.setup);
         let mut history = self.shared.history.borrow_mut();
+        let doubters = last_write::doubters(self);
+        history.may_fence =
+            doubters >= self.amnesiacs_for_loss() || (history.may_fence && doubters > 0);
         match self.amnesiacs() {
             0 => history.all_recovered()?,
             count if count >= self.amnesiacs_for_loss() && setup.mode != Mode::Safe => {
@@ -469,7 +474,7 @@ impl Run {
     /// Ends all faults, cuts the smallest possible majority off from the other members, and demands
     /// that it serves on its own.
     fn check_majority_serves(&mut self) -> Verdict {
-        if self.amnesiacs() > 0 || self.replacement.is_active() || !self.has_formed {
+        if last_write::doubters(self) > 0 || self.replacement.is_active() || !self.has_formed {
             return Ok(());
         }
         if self.shared.mixed.may_block_majority() {

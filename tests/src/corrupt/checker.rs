@@ -31,8 +31,10 @@ pub enum Verdict {
     /// The member started with exactly its previous state.
     Intact,
     /// The member had crashed, and started without its last writes, which the WAL had not yet
-    /// recorded as durable.
+    /// recorded as durable. The damage looks like an interrupted write.
     TailTruncated,
+    /// The member had crashed, lacks at most those writes, and its revision has jumped ahead.
+    Fenced,
 }
 
 /// A valid outcome of `recover --accept-loss` on a WAL that startup has refused.
@@ -57,7 +59,7 @@ pub fn check_start(fixture: &Fixture, injection: &Injection) -> Result<Verdict, 
     }
     let (mut world, machine) = machine_with(fixture.seed, &files);
     match open_and_observe(&mut world, machine, fixture.mode) {
-        Ok(observed) => check_opened(fixture, &observed, &files),
+        Ok(observed) => check_opened(fixture, &observed, &files, injection.damage.kind()),
         Err(error) => {
             check_refusal(
                 injection,
@@ -77,11 +79,21 @@ fn check_opened(
     fixture: &Fixture,
     observed: &Observed,
     damaged: &Files,
+    kind: Kind,
 ) -> Result<Verdict, String> {
     if *observed == fixture.observed {
         return Ok(Verdict::Intact);
     }
-    let missing = fixture.before.iter().position(|before| before == observed);
+    let is_fenced =
+        observed.revision > fixture.observed.revision && observed.compacted == observed.revision;
+    let shows = |state: &Observed| match is_fenced {
+        true => (state.live_hash, &state.leases) == (observed.live_hash, &observed.leases),
+        false => state == observed,
+    };
+    if fixture.end != End::Closed && shows(&fixture.observed) {
+        return Ok(Verdict::Fenced);
+    }
+    let missing = fixture.before.iter().position(shows);
     if let (End::Busy(_), Some(before)) = (fixture.end, missing) {
         let (missing, open) = (before + 1, droppable_batches(fixture, damaged));
         if missing > open {
@@ -89,7 +101,11 @@ fn check_opened(
                 "{missing} writes are missing, but only {open} batches may be dropped"
             ));
         }
-        return Ok(Verdict::TailTruncated);
+        return match kind {
+            _ if is_fenced => Ok(Verdict::Fenced),
+            Kind::Flip => Err(format!("a flipped bit has cost {missing} writes, without a fence")),
+            _ => Ok(Verdict::TailTruncated),
+        };
     }
     Err(format!("wrong data: it was {:?}, startup recovered {observed:?}", fixture.observed))
 }

@@ -172,6 +172,15 @@ fn batches(bytes: &[u8]) -> impl Iterator<Item = Batch> {
     })
 }
 
+/// The segment and the position of the batch that was written last.
+#[must_use]
+pub fn last_batch(files: &Files) -> Option<(&str, Range<usize>)> {
+    let segments = files.iter().filter(|(name, _)| name.ends_with(".wal"));
+    let all = segments.flat_map(|(name, bytes)| batches(bytes).map(move |batch| (name, batch)));
+    let (name, last) = all.max_by_key(|(_, batch)| (batch.epoch, batch.sequence))?;
+    Some((name, last.range))
+}
+
 /// The positions of the batches in `files` that are not recorded as durable by any watermark that
 /// is still intact in `damaged`. Recovery may treat these batches as a torn tail.
 pub fn unconfirmed_batches<'a>(

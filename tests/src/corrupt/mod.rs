@@ -9,8 +9,9 @@
 //! ```
 //!
 //! There is one exception. If a member crashed before the WAL had recorded its last batches as
-//! durable (in its *watermark*), recovery may treat damage to them as a torn tail. Exactly their
-//! writes are then missing.
+//! durable (in its *watermark*), recovery drops the damaged ones. Exactly their writes are then
+//! missing, and the revision jumps ahead, unless the damage has replaced whole sectors, as an
+//! interrupted write would.
 
 pub mod checker;
 pub mod coverage;

@@ -25,6 +25,9 @@ pub enum Fence {
     MustNot,
     /// The cut came during startup. Both outcomes are valid, each under its own rules.
     May,
+    /// No data may be missing, but a write may be torn in a way that looks like damage, and then
+    /// causes a fence.
+    MayWithoutLoss,
 }
 
 /// The timing of a power cut, which determines the writes that it may have lost.
@@ -83,6 +86,10 @@ pub fn check(
             ));
         }
         Fence::May | Fence::Must if fenced => checker.check_lost_tail(times)?,
+        Fence::MayWithoutLoss if fenced => {
+            checker.check_state_at(now.revision)?;
+            Findings { compared: observed.len(), ..Findings::default() }
+        }
         _ => checker.check_lossless(&changes, compacted)?,
     };
     ledger.observe(0, now.revision);

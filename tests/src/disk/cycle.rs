@@ -271,7 +271,9 @@ impl Cycler {
             // The cut may have come before the server recorded its start on disk, so the next start
             // may or may not jump the revision.
             let either = cut.is_some() && before != Fence::Must && self.plan.mode != "safe";
-            self.fence = if either { Fence::May } else { before };
+            if either {
+                self.fence = Fence::May;
+            }
             server.kill(TIMEOUT)?;
             self.power_on(cut)?;
             return Ok(Cycle { end, cut, found: None, acknowledged: 0 });
@@ -334,6 +336,8 @@ impl Cycler {
                 // revision.
                 if self.plan.mode != "safe" {
                     (self.fence, self.was_healthy) = (Fence::Must, false);
+                } else {
+                    self.fence = Fence::MayWithoutLoss;
                 }
                 self.mounts.disk.medium().heal();
                 self.detach().map(|()| None)
@@ -414,8 +418,8 @@ impl Cycler {
             self.times = Some(CutTimes { flushed: cut.flushed, cut: at });
             self.was_healthy = self.fault.is_none();
         }
-        if self.plan.mode != "safe" && !stopped {
-            self.fence = Fence::Must;
+        if !stopped {
+            self.fence = if self.plan.mode == "safe" { Fence::MayWithoutLoss } else { Fence::Must };
         }
         cut
     }

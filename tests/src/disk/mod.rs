@@ -14,11 +14,12 @@
 //! - D2 In `safe`, and in `unsafe-no-fsync` after a kill without a cut, the history contains every
 //!   revision up to the last, every acknowledged change at its revision, and every event and value
 //!   that a client observed. A server that refuses its WAL because data is missing also violates
-//!   D2.
+//!   D2. In `safe`, a cut or a disk fault can tear a write so that it looks damaged. The server
+//!   then fences, and its keys must still show every observed change.
 //! - D3 In `unsafe-no-fsync` a cut may lose a tail. The remainder is the state at one revision and
 //!   includes everything that was due for a flush when the last one began. On a healthy disk the
 //!   tail is no older than the flush interval plus the duration of a flush. A new mount after a
-//!   disk fault may lose a tail too. In these cases only, the server sets a revision fence: the new
+//!   disk fault may lose a tail too. In these cases the server sets a revision fence: the new
 //!   revision exceeds every observed one, and all history is compacted.
 //! - D4 Every change and every value was sent by a client.
 //!

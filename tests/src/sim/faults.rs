@@ -37,6 +37,7 @@ pub enum Fault {
     FailedFlush,
     LatentSector,
     StalePages,
+    LastWrite,
 }
 
 use Fault::{
@@ -46,7 +47,7 @@ use Fault::{
 };
 
 /// Every kind, with its name on the command line.
-pub const NAMES: [(Fault, &str); 24] = [
+pub const NAMES: [(Fault, &str); 25] = [
     (Kill, "kill"),
     (Power, "power"),
     (CrashAtOperation, "crash-at-operation"),
@@ -71,6 +72,7 @@ pub const NAMES: [(Fault, &str); 24] = [
     (FailedFlush, "failed-flush"),
     (LatentSector, "latent-sector"),
     (StalePages, "stale-pages"),
+    (Fault::LastWrite, "last-write"),
 ];
 
 /// A set of enabled kinds of faults.

@@ -73,7 +73,7 @@ pub struct Harness<S: Store> {
     store: RefCell<Weak<S>>,
     watches: RefCell<Vec<WatchChecker>>,
     failure: RefCell<Option<String>>,
-    before: Cell<(Ending, MonoTime)>,
+    pub(super) before: Cell<(Ending, MonoTime)>,
     pub(super) stage: Cell<Stage>,
     /// The store has reached `Stage::Serving` since the process last started.
     served: Cell<bool>,
@@ -193,7 +193,7 @@ impl<S: Store> Harness<S> {
         let ending = match before {
             // This process never served, so what the previous one may have lost is still unchecked.
             // Keep the previous ending for the next recovery check.
-            Ending::PowerLost | Ending::LossAccepted if !served => (before, ended),
+            Ending::PowerLost | Ending::Damaged if !served => (before, ended),
             Ending::Closed | Ending::Killed if !served => (ending, ended),
             _ => (ending, now),
         };
@@ -604,7 +604,7 @@ impl<S: Store> Harness<S> {
     pub(super) async fn accept_loss(self: Rc<Self>, io: Io) {
         match S::accept_loss(&io, &self.setup).await {
             Ok(()) => {
-                self.before.set((Ending::LossAccepted, io.now()));
+                self.before.set((Ending::Damaged, io.now()));
                 self.stage.set(Stage::Closed);
             }
             Err(why) => {

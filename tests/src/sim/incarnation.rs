@@ -14,6 +14,7 @@ use ringbolt_io::sim::{CrashKind, Damage, DiskFaults};
 
 use super::faults::{Fault, FaultSet};
 use super::harness::{Harness, Stage};
+use super::last_write::Flip;
 use super::recovery::Ending;
 use super::run::{Run, STAGE_TIMEOUT};
 use super::store::{Mode, Store};
@@ -29,6 +30,7 @@ enum End {
     FlushFails,
     Corrupt(Fault),
     Misdirect,
+    RotsLastWrite,
 }
 
 /// The unit in which a disk loses data.
@@ -38,6 +40,8 @@ const WRITABLE_AFTER: Duration = Duration::from_secs(10);
 /// How long after a misdirected write the WAL's persisted watermark (its record of what is durable)
 /// covers that write. Only then is the damage not mistaken for a torn write.
 const WATERMARK_AFTER: Duration = Duration::from_secs(4);
+/// Longer than it takes for the writes of a killed process to land.
+const LATE_WRITES_TIME: Duration = Duration::from_secs(2);
 
 /// A damaged position in a file.
 struct DamagedFile {
@@ -125,6 +129,7 @@ impl<S: Store> Run<S> {
             }
             End::Corrupt(fault) => return self.corrupt_at_rest(kind, fault),
             End::Misdirect => return self.misdirect(kind),
+            End::RotsLastWrite => return self.rot_last_write(),
         }
         self.check_not_refused()?;
         self.finish(kind)
@@ -181,6 +186,7 @@ impl<S: Store> Run<S> {
             (Fault::RottenBit, End::Corrupt(Fault::RottenBit)),
             (Fault::ZeroedBlock, End::Corrupt(Fault::ZeroedBlock)),
             (Fault::LatentSector, End::Corrupt(Fault::LatentSector)),
+            (Fault::LastWrite, End::RotsLastWrite),
         ] {
             if self.wants(fault, 6) {
                 return end;
@@ -364,6 +370,30 @@ impl<S: Store> Run<S> {
         self.world.disk_faults(self.machine, |disk| disk.unreadable.clear());
         if !goes_on {
             self.world.make_file(self.machine, &damaged_file.path, &damaged_file.original);
+        }
+        Ok(true)
+    }
+
+    /// Kills the process and flips a bit of a keyspace's last write. The store must refuse to open,
+    /// or fence if it has lost a revision.
+    fn rot_last_write(&mut self) -> Result<bool, String> {
+        self.check_not_refused()?;
+        self.finish(CrashKind::Process)?;
+        self.world.run_for(LATE_WRITES_TIME);
+        let harness = self.harnesses[self.rng.index(self.harnesses.len())].clone();
+        let (machine, setup) = (self.machine, &harness.setup);
+        let flip = Flip::in_last_write(&self.world, &mut self.rng, machine, &setup.directory);
+        // The simulated disk damages only synced blocks.
+        let Some(flip) = flip.filter(|_| setup.mode == Mode::Safe) else { return Ok(true) };
+        flip.apply(&mut self.world, machine);
+        self.coverage.count(Fault::LastWrite);
+        harness.before.set((Ending::Damaged, self.world.ended_at(machine)));
+        self.start();
+        self.run_to(&[Stage::Serving, Stage::Idle, Stage::Refused])?;
+        let is_refused = harness.refused.borrow().is_some();
+        self.finish(CrashKind::Process)?;
+        if is_refused {
+            flip.apply(&mut self.world, machine);
         }
         Ok(true)
     }

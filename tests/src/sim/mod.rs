@@ -40,6 +40,7 @@ pub mod faults;
 pub mod harness;
 pub mod hashes;
 mod incarnation;
+pub(crate) mod last_write;
 pub mod leases;
 pub mod mock;
 pub mod model;

@@ -10,7 +10,8 @@
 //! - Recovered revisions that were never published follow in order. Each is the complete effect of
 //!   exactly one unacknowledged request or lease expiry.
 //! - If an observed revision is lost, the current and the compacted revision jump above all
-//!   observed ones. This jump is the *fence*. If no loss is possible, they do not jump.
+//!   observed ones. This jump is the *fence*. If no loss is possible, they jump only after an
+//!   interrupted write, which can look like damage.
 
 use ringbolt_io::MonoTime;
 use ringbolt_proto::mvccpb::event::EventType;
@@ -59,8 +60,8 @@ pub enum Ending {
     Killed,
     /// Loss of power.
     PowerLost,
-    /// Any ending, followed by `recover --accept-loss`.
-    LossAccepted,
+    /// Any ending, followed by damage to the last write, or by `recover --accept-loss`.
+    Damaged,
 }
 
 /// Whether the revision may or must jump before the store serves.
@@ -71,6 +72,11 @@ pub(super) struct Fence {
 }
 
 impl Oracle {
+    /// Allows the next start to fence, but not to lose anything.
+    pub(super) fn allow_fence(&mut self) {
+        self.fence.allowed = true;
+    }
+
     /// Checks the state recovered from disk. The previous incarnation ended as `before`, at `ended`
     /// on its own clock.
     ///
@@ -151,7 +157,7 @@ impl Oracle {
     /// Whether all acknowledged writes must survive this ending in this mode.
     pub(super) fn is_lossless(mode: Mode, before: Ending) -> bool {
         match (before, mode) {
-            (Ending::LossAccepted, _) => false,
+            (Ending::Damaged, _) => false,
             (Ending::Fresh, _) | (_, Mode::Safe) => true,
             (Ending::Closed | Ending::Killed, Mode::NoFsync) => true,
             (Ending::PowerLost, Mode::NoFsync) | (_, Mode::Memory) => false,
@@ -162,7 +168,7 @@ impl Oracle {
     /// to have been flushed. Rolls the model back to the recovered revision.
     fn shorten(&mut self, shown: &Stored, before: Ending, ended: MonoTime) -> Verdict {
         let kept = match (self.mode, before) {
-            (Mode::Memory, _) | (_, Ending::LossAccepted) => 1,
+            (Mode::Memory, _) | (_, Ending::Damaged) => 1,
             _ => {
                 let alive_until = self.stopped.map_or(ended, |stopped| stopped.min(ended));
                 let old = |at: &MonoTime| at.0 == 0 || *at + self.flush_bound <= alive_until;

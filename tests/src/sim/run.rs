@@ -14,6 +14,7 @@ use super::auth;
 use super::blocks::OverwriteChecker;
 use super::faults::{Coverage, Fault, FaultSet};
 use super::harness::{CHECKPOINT_BYTES, Harness, Load, Stage};
+use super::last_write::interrupted_writes;
 use super::pace::Pace;
 use super::recovery::Ending;
 use super::store::{Mode, Setup, Store};
@@ -114,6 +115,8 @@ pub(super) struct Run<S: Store> {
     /// The process is paused until this time.
     pub(super) paused_until: Duration,
     pub(super) blocks: Rc<RefCell<OverwriteChecker>>,
+    /// The value of [`interrupted_writes`] at the last crash.
+    interrupted_writes: u64,
 }
 
 /// Maximum number of keyspaces in a run.
@@ -177,6 +180,7 @@ impl<S: Store> Run<S> {
             drawn,
             paused_until: Duration::ZERO,
             blocks,
+            interrupted_writes: 0,
         }
     }
 
@@ -202,7 +206,12 @@ impl<S: Store> Run<S> {
             CrashKind::Power => Ending::PowerLost,
         };
         let now = self.world.ended_at(self.machine);
+        let count = interrupted_writes(&self.world, self.machine);
+        let may_be_torn = std::mem::replace(&mut self.interrupted_writes, count) != count;
         for harness in &self.harnesses {
+            if may_be_torn {
+                harness.oracle.borrow_mut().allow_fence();
+            }
             // A keyspace that was already closed has nothing in flight to lose.
             let closed = harness.stage.get() == Stage::Closed;
             harness.ended(if closed { Ending::Closed } else { ending }, now);

@@ -37,8 +37,15 @@ use super::network::peer_url;
 use super::options::Fault;
 
 /// The faults that a mixed run never draws.
-pub(super) const EXCLUDED_FAULTS: [Fault; 5] =
-    [Fault::Damage, Fault::AllSlow, Fault::AllFull, Fault::LargeEntry, Fault::BareQuorum];
+pub(super) const EXCLUDED_FAULTS: [Fault; 7] = [
+    Fault::Damage,
+    Fault::AllSlow,
+    Fault::AllFull,
+    Fault::LargeEntry,
+    Fault::BareQuorum,
+    Fault::LastWrite,
+    Fault::Blackout,
+];
 
 /// The situations that a batch of mixed runs is expected to reach.
 pub(super) const SITUATIONS: [&str; 15] = [
