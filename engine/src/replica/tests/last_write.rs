@@ -61,6 +61,8 @@ fn damage_one_of_two_copies(part: Part) -> (Cluster, [usize; 3]) {
     let mut cluster = Cluster::new(Mode::Safe);
     let [leader, holder, behind] = cluster.roles();
     cluster.isolate(behind, true);
+    // Its connections must time out, or they would deliver the entry later.
+    cluster.world.run_for(10 * SECOND);
     put_revision(&cluster.propose(leader, put("last", VALUE)));
     cluster.kill(leader);
     cluster.kill(holder);
