@@ -28,14 +28,14 @@ fn watch_request() -> Vec<u8> {
 
 fn watch(server: &Server, token: Option<&str>) -> Call {
     let mut call = Call::start(server.connect(), Name::Watch, token, &watch_request());
-    let created = WatchResponse::decode(call.next_response().expect("a response")).unwrap();
+    let created = WatchResponse::decode(call.next_response().expect("a response")).expect("valid");
     assert!(created.created && !created.canceled, "{created:?}");
     call
 }
 
 /// The number of events in the next response, or the text with which the stream ends.
 fn next_events(call: &mut Call) -> Result<usize, String> {
-    Ok(WatchResponse::decode(call.next_response()?).unwrap().events.len())
+    Ok(WatchResponse::decode(call.next_response()?).expect("valid").events.len())
 }
 
 fn log_in(server: &Server, name: &str) -> String {
