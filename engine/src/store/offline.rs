@@ -255,7 +255,10 @@ impl OfflineStore {
             Ok(state) => state,
             Err(error) => return close(&wal).await.and(Err(error)),
         };
-        let (checkpoint, may_have_lost) = (state.applied(), recovered.shortened);
+        // As at a start, a doubt does not count in a mixed cluster (`mixed::dismiss_doubt`).
+        let is_mixed = mixed.is_some_and(|it| it.is_on);
+        let may_have_lost = if is_mixed { recovered.shortened } else { recovered.may_have_lost() };
+        let checkpoint = state.applied();
         let mut entries = std::mem::take(&mut recovered.entries);
         entries.retain(|entry| entry.index > checkpoint);
         let hard_state = recovered.hard_state;

@@ -7,7 +7,9 @@ use ringbolt_io::sim::{Damage, MachineId, World};
 
 use super::cluster::Cluster;
 use super::harness::{Harness, config, put, put_revision, value};
+use super::offline::paths;
 use crate::replica::{Mode, Replica};
+use crate::store::OfflineStore;
 use crate::wal::BLOCK_BYTES;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -53,6 +55,22 @@ fn a_single_member_fences_once() {
         assert!(first.0 > seen.next(), "{part:?}: a watcher must list again");
         assert_eq!(first, second);
     }
+}
+
+/// A snapshot of this directory lacks the write, so its user must be told. The start still fences.
+#[test]
+fn an_offline_reader_learns_of_the_loss() {
+    let mut harness = Harness::new(1);
+    let seen = harness.run(|io| async move {
+        let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
+        put_revision(&replica.propose(put("last", VALUE)).await)
+    });
+    flip(&mut harness.world, harness.machine, Part::Value);
+    harness.run(move |io| async move {
+        assert!(OfflineStore::read(&io, &paths()).await.expect("it is read").may_have_lost);
+        let replica = Replica::open(io, config(Mode::Safe)).await.expect("it opens");
+        assert!(replica.status().compacted > seen);
+    });
 }
 
 /// Commits the put on the leader and one follower only. Then kills both, damages the follower's
