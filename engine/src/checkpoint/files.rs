@@ -30,6 +30,12 @@ pub fn is_checkpoint(name: &str) -> bool {
     index_of(name).is_some()
 }
 
+/// Whether `name` is the file name of a checkpoint that was never finished.
+#[must_use]
+pub fn is_partial(name: &str) -> bool {
+    name.ends_with(PARTIAL_SUFFIX)
+}
+
 /// The index and file name of each finished checkpoint in `directory`, in index order.
 ///
 /// # Errors
@@ -50,7 +56,7 @@ pub async fn remove_stale(io: &Io, directory: &Path, keep: Option<&str>) -> io::
     let mut count = 0;
     for name in io.disk().read_dir(directory).await? {
         let stale = index_of(&name).is_some() && keep != Some(name.as_str());
-        if stale || name.ends_with(PARTIAL_SUFFIX) {
+        if stale || is_partial(&name) {
             io.disk().remove(&directory.join(&name)).await?;
             count += 1;
         }

@@ -22,7 +22,7 @@ mod load;
 mod unpack;
 mod write;
 
-pub use files::{is_checkpoint, list, remove_stale};
+pub use files::{is_checkpoint, is_partial, list, remove_stale};
 pub use format::{Header, Section};
 pub use load::{LoadError, Source, inspect, load, load_prepared};
 pub use write::{Writer, Written};

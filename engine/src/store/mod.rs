@@ -48,6 +48,7 @@
 //!   fence above this member's revision and no older member list; or a peer was converted from etcd
 //!   at least 500 terms later; or the files are damaged, and every quorum has an intact voter of
 //!   this history that has applied the newest member list.
+//! - `store/set_aside.rs`, `shortage`: an unfinished checkpoint. Proof: no start can load it.
 //! - `store/set_aside.rs`, `delete`: damaged files that were set aside. Proof: the WAL was damaged
 //!   and not missing, and the intact voters had this member's history id. The new data is durable,
 //!   is of the history that the folder's copy of `members` records, has the entry recorded there,

@@ -171,6 +171,11 @@ async fn shortage(
     if !has_data(io, config).await? {
         return Ok(None);
     }
+    // An unfinished checkpoint holds no data, and may take the room that is needed.
+    for name in list(io, &config.directory).await?.iter().filter(|it| checkpoint::is_partial(it)) {
+        io.disk().remove(&config.directory.join(name)).await?;
+        io.disk().sync_dir(&config.directory).await?;
+    }
     let copies = if replacement.is_held_by_peers { 1 } else { 2 };
     let store = replacement.bytes.saturating_mul(copies);
     let store = store.saturating_sub(bytes_in(io, &config.directory, space::is_reserve).await?);

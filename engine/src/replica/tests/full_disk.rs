@@ -230,7 +230,8 @@ fn a_follower_on_a_smaller_disk_catches_up_once_the_store_fits_it() {
     }
 }
 
-/// The follower has deleted its checkpoint, and crashes before the snapshot is complete.
+/// The follower has deleted its checkpoint, and crashes before the snapshot is complete. What it
+/// has written of the snapshot takes the room that it needs to fetch the store again.
 #[test]
 fn a_follower_without_its_checkpoint_restarts_as_one_that_has_lost_its_log() {
     let (mut cluster, [leader, _, small]) = with_small_follower(3000);
@@ -238,7 +239,14 @@ fn a_follower_without_its_checkpoint_restarts_as_one_that_has_lost_its_log() {
     delete_jobs(&mut cluster, leader);
     cluster.isolate(small, false);
     assert!(cluster.world.run_until(60 * SECOND, |world| checkpoints(world, small).is_empty()));
+    let is_writing = |world: &World| {
+        world.list(MachineId(small), Path::new("/data")).iter().any(|it| it.ends_with(".partial"))
+    };
+    assert!(cluster.world.run_until(SECOND, is_writing));
     cluster.kill(small);
+    let rest =
+        vec![1; usize::try_from(3000 * KIB - cluster.world.used_bytes(MachineId(small))).unwrap()];
+    cluster.world.make_file(MachineId(small), Path::new("/data/1.checkpoint.partial"), &rest);
     cluster.start(small);
     let is_set_aside = |world: &World| {
         world.list(MachineId(small), Path::new("/data")).iter().any(|it| it == "set-aside-1")
