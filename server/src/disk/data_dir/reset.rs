@@ -125,9 +125,9 @@ fn how_to_reset(config: &Config) -> String {
     let root = wal_dir::root(config).filter(|it| Listing::of(it).is_ok_and(|it| it.has_etcd_wal()));
     paths.extend(root.map(|root| format!("{}/*-*.wal", quoted(root))));
     format!(
-        "to reset this member and give up its keys, stop it and move away all of {}; delete them \
-         later, unless they hold other files of yours. Emptying member/snap and member/wal is not \
-         enough",
+        "to reset this member and give up its keys, stop it and move away all of {}; put them \
+         outside the data directory, and delete them later, unless they hold other files of yours. \
+         Emptying member/snap and member/wal is not enough",
         paths.join(" ")
     )
 }

@@ -128,9 +128,9 @@ pub(super) fn check(config: &Config) -> Result<(), Refusal> {
     );
     let next = format!(
         "mount that directory, or copy it again. If it is lost, stop the service and move {member} \
-         away; then restore a backup, or replace a member of a cluster with etcdctl member remove \
-         and etcdctl member add. Or ask for an empty store without users, as the server's user, \
-         with: {}",
+         out of the data directory; then restore a backup, or replace a member of a cluster with \
+         etcdctl member remove and etcdctl member add. Or ask for an empty store without users, as \
+         the server's user, with: {}",
         accept_loss_command(directory)
     );
     Err(Kind::DataDirectory.refuse(cause, next))
