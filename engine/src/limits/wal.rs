@@ -8,6 +8,8 @@ pub const WAL_SEGMENT_NUMBER_MAX: u32 = 1 << 31;
 pub const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the preallocated files are checked for blocks that they share with a copy.
 pub const REFLINK_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// The free space that it takes to overwrite a few shared blocks. XFS allocates 128 KiB at a time.
+pub const REFLINK_WRITE_BYTES: u64 = 1024 * 1024;
 /// Maximum WAL write latencies buffered until the replica collects them.
 pub const WAL_WRITE_TIMES_MAX: usize = 64;
 /// Maximum WAL batches in flight. Further entries accumulate until one completes (group commit).

@@ -4,6 +4,8 @@
 //! checkpoint reserve, which does not help if that is on another file system. The WAL directory
 //! then has a preallocated `*.headroom` file for the purpose. The file has no content. Its name is
 //! random, so a removal that a killed process left in flight cannot hit its successor.
+//!
+//! Where a copy can share the WAL's blocks, `wal::maintenance::reflinks` keeps such a file too.
 
 use std::io;
 use std::path::{Path, PathBuf};

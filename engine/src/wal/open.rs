@@ -21,6 +21,7 @@ use crate::limits::WAL_LOCK_WAIT_MS;
 use crate::wal::file_system::log_file_system;
 use crate::wal::files::{exists, io_error};
 use crate::wal::format::BLOCK_BYTES;
+use crate::wal::maintenance::reflinks;
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
 use crate::wal::recovery::boot_id::boot_id;
 use crate::wal::recovery::cached;
@@ -170,6 +171,7 @@ pub(super) async fn open(
     if config.loads_entries {
         content.load_entries(io, &scanned.scans).await?;
     }
+    reflinks::make_room_for_manifest(io, directory).await;
     sync_segments(&context, &scanned).await?;
     manifest_file.sync_slots(&manifest).await.map_err(io_error(&path))?;
     let torn_tail = torn_tail(&manifest, loss, &scanned, &mut content);

@@ -6,11 +6,18 @@
 //!
 //! A shared segment is treated as a sparse one. The batches leave it as soon as there is another,
 //! and it is never recycled. No data is copied, and the start does not wait for any of this.
+//!
+//! Doing so takes a write to the manifest, which the copy shares too. A file that was never written
+//! shares nothing, so a `headroom` file keeps some space for that write.
 
 use std::io::ErrorKind;
+use std::path::Path;
 use std::rc::Rc;
 
-use crate::limits::REFLINK_POLL_INTERVAL;
+use ringbolt_io::Io;
+
+use crate::limits::{REFLINK_POLL_INTERVAL, REFLINK_WRITE_BYTES};
+use crate::space::headroom;
 use crate::wal::manifest::MANIFEST_FILE;
 use crate::wal::segment::{file_name, number_of};
 use crate::wal::shared::Shared;
@@ -23,19 +30,36 @@ pub(super) async fn watch(shared: Rc<Shared>) {
     let can_share = async |path| {
         !disk.shares_blocks(path).await.is_err_and(|error| error.kind() == ErrorKind::Unsupported)
     };
-    if !can_share(&*manifest).await && !can_share(&*checkpoints).await {
+    let needs_headroom = can_share(&*manifest).await;
+    if !needs_headroom && !can_share(&*checkpoints).await {
         return;
     }
+    let (io, directory) = (&shared.io, &shared.directory);
     loop {
-        mark_segments(&shared).await;
-        if disk.shares_blocks(&manifest).await.unwrap_or(false) {
-            // The manifest is always written as a whole, which gives it blocks of its own.
-            shared.manifests_requested.update(|count| count + 1);
-            shared.wakeups.maintenance.notify();
+        if make_room_for_manifest(io, directory).await {
+            mark_segments(&shared).await;
+            if disk.shares_blocks(&manifest).await.unwrap_or(false) {
+                // The manifest is always written as a whole, which gives it blocks of its own.
+                shared.manifests_requested.update(|count| count + 1);
+                shared.wakeups.maintenance.notify();
+            }
+            shared.reserver.replace_if_shared().await;
         }
-        shared.reserver.replace_if_shared().await;
-        shared.io.sleep(REFLINK_POLL_INTERVAL).await;
+        let bytes = 2 * REFLINK_WRITE_BYTES;
+        if needs_headroom && disk.free_bytes(directory).await.is_ok_and(|free| free > 4 * bytes) {
+            headroom::reserve(io, directory, bytes).await;
+        }
+        io.sleep(REFLINK_POLL_INTERVAL).await;
     }
+}
+
+/// Gives up the headroom if the disk is too full to overwrite a manifest that a copy shares.
+/// Returns whether the manifest can be written.
+pub(in crate::wal) async fn make_room_for_manifest(io: &Io, directory: &Path) -> bool {
+    let disk = io.disk();
+    !disk.shares_blocks(&directory.join(MANIFEST_FILE)).await.unwrap_or(false)
+        || disk.free_bytes(directory).await.is_ok_and(|free| free >= REFLINK_WRITE_BYTES)
+        || headroom::release(io, directory).await.unwrap_or(false)
 }
 
 /// Adds the segments that share blocks to `WalState::sparse`.

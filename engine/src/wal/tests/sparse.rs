@@ -149,10 +149,12 @@ fn with_reused_segments() -> (Rig, Io, Wal, u64) {
     (rig, io, wal, COUNT)
 }
 
-/// Lets a copy share the blocks of every file. Returns the names of the reserve files.
+/// Lets a copy share the blocks of every file that has been written to. Returns the names of the
+/// reserve files.
 fn reflink_all(rig: &mut Rig) -> Vec<String> {
     let names = rig.world.list(rig.machine, &directory());
-    names.iter().for_each(|name| rig.world.reflink(rig.machine, &directory().join(name)));
+    let written = names.iter().filter(|name| !name.ends_with(".headroom"));
+    written.for_each(|name| rig.world.reflink(rig.machine, &directory().join(name)));
     names.into_iter().filter(|name| is_reserve(name)).collect()
 }
 
@@ -194,7 +196,7 @@ fn reopen(rig: &mut Rig) -> (Io, Wal) {
 /// The disk has no room for other files. The WAL starts, and takes writes when there is space.
 #[test]
 fn a_start_on_a_full_disk_survives_shared_blocks() {
-    for blocks in [4, 5, 8, 20] {
+    for blocks in [0, 4, 5, 8, 20] {
         let (mut rig, _, _, count) = with_reused_segments();
         rig.world.crash(rig.machine, CrashKind::Process);
         reflink_all(&mut rig);
@@ -206,5 +208,23 @@ fn a_start_on_a_full_disk_survives_shared_blocks() {
         rig.world.run_for(SETTLE);
         let (_, resumed) = write_on_full_disk(&mut rig, &io, wal, last);
         assert!(resumed > last, "writes resume after a start with {blocks} free blocks");
+    }
+}
+
+/// The manifest is shared too, so even replacing the segments takes a free block.
+#[test]
+fn a_disk_that_fills_right_after_a_copy_does_not_stop_an_idle_wal() {
+    for has_headroom in [true, false] {
+        let (mut rig, _, wal, _) = with_reused_segments();
+        rig.world.run_for(SETTLE);
+        for name in rig.world.list(rig.machine, &directory()) {
+            if name.ends_with(".headroom") && !has_headroom {
+                rig.world.delete_tree(rig.machine, &directory().join(name));
+            }
+        }
+        reflink_all(&mut rig);
+        leave_free(&mut rig, 0);
+        rig.world.run_for(3 * REFLINK_POLL_INTERVAL);
+        assert!(wal.failure().is_none(), "headroom: {has_headroom}");
     }
 }
