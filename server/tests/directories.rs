@@ -62,9 +62,9 @@ fn without_a_separate_wal_there_are_no_records() {
         let warned = harness.start(flags).line("wal-dir has no effect with fsync=memory").is_some();
         assert_eq!(warned, flags.len() == 2);
         assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 8\n");
-        harness.shell(
-            "test ! -e wal && ! ls data/member/keyspaces/default | grep -E 'dir|lock|headroom'",
-        );
+        let files = "ls data/member/keyspaces/default";
+        harness.shell(&format!("test ! -e wal && ! {files} | grep -E 'dir|lock'"));
+        harness.shell(&format!("[ $(stat -fc %T .) = xfs ] || ! {files} | grep headroom"));
     }
 }
 

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_io::{Io, OpenFlags};
 
+use crate::limits::REFLINK_WRITE_BYTES;
+
 const SUFFIX: &str = ".headroom";
 
 /// The free space that creating a segment of `segment_bytes` takes, with an allowance for the file
@@ -49,6 +51,15 @@ pub async fn release(io: &Io, directory: &Path) -> io::Result<bool> {
     // A file system may free the blocks only when the removal is durable.
     io.disk().sync_dir(directory).await?;
     Ok(!files.is_empty())
+}
+
+/// Frees the headroom if the disk is too full to overwrite `file`, because a copy shares its
+/// blocks. Returns whether the file can be written.
+pub async fn release_for(io: &Io, directory: &Path, file: &Path) -> bool {
+    let disk = io.disk();
+    !disk.shares_blocks(file).await.unwrap_or(false)
+        || disk.free_bytes(directory).await.is_ok_and(|free| free >= REFLINK_WRITE_BYTES)
+        || release(io, directory).await.unwrap_or(false)
 }
 
 async fn list(io: &Io, directory: &Path) -> io::Result<Vec<PathBuf>> {

@@ -4,7 +4,7 @@
 //! This task owns the manifest file, which serializes manifest writes. It runs off the commit path:
 //! an append waits for it only if no segment is ready.
 
-pub(super) mod reflinks;
+mod reflinks;
 
 use std::collections::VecDeque;
 use std::io;

@@ -18,10 +18,10 @@ use ringbolt_io::{File, Io, MonoTime, OpenFlags, is_media_error};
 use crate::checkpoint;
 use crate::corruption::Corruption;
 use crate::limits::WAL_LOCK_WAIT_MS;
+use crate::space::headroom;
 use crate::wal::file_system::log_file_system;
 use crate::wal::files::{exists, io_error};
 use crate::wal::format::BLOCK_BYTES;
-use crate::wal::maintenance::reflinks;
 use crate::wal::manifest::{MANIFEST_FILE, Manifest, ManifestFile};
 use crate::wal::recovery::boot_id::boot_id;
 use crate::wal::recovery::cached;
@@ -100,6 +100,8 @@ pub(super) async fn lock_wal(io: &Io, directory: &Path) -> Result<WalLock, OpenE
     // The segments use direct I/O only if the manifest gets it here (W8).
     let file = io.disk().open(&path, OpenFlags::WAL).await.map_err(io_error(&path))?;
     lock(io, &file, &path, deadline).await?;
+    // If this finds no room, the write of the manifest reports the full disk.
+    headroom::release_for(io, directory, &path).await;
     let loaded = ManifestFile::load(file.clone(), &path).await;
     Ok(WalLock { file, loaded, file_id: file_id(io, &path).await?, deadline })
 }
@@ -171,7 +173,6 @@ pub(super) async fn open(
     if config.loads_entries {
         content.load_entries(io, &scanned.scans).await?;
     }
-    reflinks::make_room_for_manifest(io, directory).await;
     sync_segments(&context, &scanned).await?;
     manifest_file.sync_slots(&manifest).await.map_err(io_error(&path))?;
     let torn_tail = torn_tail(&manifest, loss, &scanned, &mut content);

@@ -11,10 +11,7 @@
 //! shares nothing, so a `headroom` file keeps some space for that write.
 
 use std::io::ErrorKind;
-use std::path::Path;
 use std::rc::Rc;
-
-use ringbolt_io::Io;
 
 use crate::limits::{REFLINK_POLL_INTERVAL, REFLINK_WRITE_BYTES};
 use crate::space::headroom;
@@ -36,7 +33,7 @@ pub(super) async fn watch(shared: Rc<Shared>) {
     }
     let (io, directory) = (&shared.io, &shared.directory);
     loop {
-        if make_room_for_manifest(io, directory).await {
+        if headroom::release_for(io, directory, &manifest).await {
             mark_segments(&shared).await;
             if disk.shares_blocks(&manifest).await.unwrap_or(false) {
                 // The manifest is always written as a whole, which gives it blocks of its own.
@@ -51,15 +48,6 @@ pub(super) async fn watch(shared: Rc<Shared>) {
         }
         io.sleep(REFLINK_POLL_INTERVAL).await;
     }
-}
-
-/// Gives up the headroom if the disk is too full to overwrite a manifest that a copy shares.
-/// Returns whether the manifest can be written.
-pub(in crate::wal) async fn make_room_for_manifest(io: &Io, directory: &Path) -> bool {
-    let disk = io.disk();
-    !disk.shares_blocks(&directory.join(MANIFEST_FILE)).await.unwrap_or(false)
-        || disk.free_bytes(directory).await.is_ok_and(|free| free >= REFLINK_WRITE_BYTES)
-        || headroom::release(io, directory).await.unwrap_or(false)
 }
 
 /// Adds the segments that share blocks to `WalState::sparse`.
