@@ -196,7 +196,11 @@ pub(super) async fn list_segments(
         let path = directory.join(&name);
         // The reads here are not aligned, so they go through the cache, which may be stale (W8).
         io.disk().evict(&path).await;
-        let file = io.disk().open(&path, OpenFlags::READ).await.map_err(io_error(&path))?;
+        let file = match io.disk().open(&path, OpenFlags::READ).await {
+            // A killed process may have been deleting it.
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            opened => opened.map_err(io_error(&path))?,
+        };
         let blocks = blocks_in_file(file.size_at_open());
         let first = first_batch(&file, &path, blocks.min(blocks_max)).await?;
         found.push(SegmentFile { number, blocks, first });
