@@ -125,7 +125,6 @@ impl From<Refusal> for FatalError {
 
 impl FatalError {
     /// The exit status of the process.
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         let is_damage = matches!(self, FatalError::Refused(refusal) if refusal.is_damage);
         let wanted = std::env::var(EXIT_STATUS_ON_DAMAGE).ok().filter(|_| is_damage);
