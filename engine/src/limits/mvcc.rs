@@ -98,3 +98,6 @@ pub const REMOVAL_BACKLOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub const HISTORY_MARK_BYTES: u64 = if cfg!(test) { 256 } else { 16 * 1024 };
 /// The keys that are counted between two yields, when a prefix gets a limit on its keys or size.
 pub const TALLY_KEYS_PER_STEP: usize = 2000;
+/// An import with more bytes of Secrets than this lets them share bases, or it might not fit in the
+/// memory that was enough for the store that it came from.
+pub const IMPORT_SECRETS_APART_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -20,7 +20,7 @@ use super::revision_log::RecordId;
 pub(crate) struct Boundaries {
     /// The first key of each range that the permissions of the roles make.
     pub(crate) permissions: BTreeSet<Bytes>,
-    /// Suspends the boundaries of Secrets, for a replay that would otherwise run out of memory.
+    /// Suspends the boundaries of Secrets, for a replay or an import that might run out of memory.
     pub(super) are_secrets_shared: bool,
 }
 

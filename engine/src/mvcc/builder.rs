@@ -1,11 +1,13 @@
 //! Builds a store from the history of another system: etcd's bbolt file or kine's table.
 
+use super::boundaries::is_secret;
 use super::format::{Record, RecordValue};
 use super::load::LoadedBases;
 use super::owned::owned;
 use super::stream::{check_follows, check_record, check_revisions};
 use super::view::Kind;
 use super::{Mvcc, rebase};
+use crate::limits::IMPORT_SECRETS_APART_BYTES_MAX;
 use crate::{LeaseId, Revision};
 
 /// One put or delete. A delete has no create revision, version, lease or value.
@@ -38,6 +40,8 @@ pub struct Builder {
     pub(crate) mvcc: Mvcc,
     last: Option<(Revision, u32)>,
     has_superseded: bool,
+    /// The size of all values of Secrets so far.
+    secrets_bytes: usize,
 }
 
 impl Builder {
@@ -49,7 +53,7 @@ impl Builder {
         check_revisions(revision, compacted)?;
         let mut mvcc = Mvcc::new();
         mvcc.load_revisions(revision, compacted);
-        Ok(Builder { mvcc, last: None, has_superseded: false })
+        Ok(Builder { mvcc, last: None, has_superseded: false, secrets_bytes: 0 })
     }
 
     /// Adds a copy of the next change. Changes must ascend by (main, sub).
@@ -58,6 +62,9 @@ impl Builder {
     /// A message that names the change and what is wrong with it.
     pub fn push(&mut self, change: Change<'_>) -> Result<(), String> {
         let Change { main, sub, kind, create, version, lease, key, value } = change;
+        self.secrets_bytes += if is_secret(key) { value.len() } else { 0 };
+        self.mvcc.boundaries.are_secrets_shared =
+            self.secrets_bytes > IMPORT_SECRETS_APART_BYTES_MAX;
         let (key, value) = (owned(key), RecordValue::Whole(owned(value)));
         let record = Record { main, sub, kind, create, version, lease, key, value };
         let invalid = |what| format!("record ({main}, {sub}): {what}");
@@ -95,6 +102,7 @@ impl Builder {
         }
         rebase::begin_defragment(&mut self.mvcc);
         rebase::complete(&mut self.mvcc);
+        self.mvcc.boundaries.are_secrets_shared = false;
         self.mvcc.jumped_to = self.mvcc.revision;
         self.mvcc
     }
@@ -106,6 +114,27 @@ mod tests {
 
     /// (key, main, create, version); version 0 is a delete.
     type Row = (&'static str, i64, i64, i64);
+
+    /// A store that fitted its memory with shared Secrets must fit again when it is restored.
+    #[test]
+    fn many_copies_of_a_secret_are_imported_as_patches() {
+        let value =
+            Vec::from_iter((0..5000u32).flat_map(|it| it.wrapping_mul(0x9e37_79b9).to_le_bytes()));
+        for (count, are_shared) in [(10, false), (1000, true)] {
+            let mut builder = Builder::new(Revision(2), Revision::NEVER).unwrap();
+            for sub in 0..count {
+                let (main, key) = (Revision(2), format!("/registry/secrets/{sub:04}/pull"));
+                let (kind, lease, key, value) = (Kind::Put, LeaseId(0), key.as_bytes(), &value[..]);
+                let change =
+                    Change { main, sub, kind, create: main, version: 1, lease, key, value };
+                builder.push(change).unwrap();
+            }
+            let mvcc = builder.finish();
+            assert_eq!(mvcc.bases_count() > 0, are_shared);
+            assert!(mvcc.stored_bytes() < 1_000_000, "{}", mvcc.stored_bytes());
+            assert!(!mvcc.boundaries.are_secrets_shared, "later writes share no Secret");
+        }
+    }
 
     fn build(compacted: i64, rows: &[Row]) -> Result<Mvcc, String> {
         let mut builder = Builder::new(Revision(20), Revision(compacted))?;
