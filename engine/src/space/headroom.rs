@@ -53,6 +53,17 @@ pub async fn release(io: &Io, directory: &Path) -> io::Result<bool> {
     Ok(!files.is_empty())
 }
 
+/// Creates the headroom if it is missing. With `renews`, it replaces an existing file, to which a
+/// tool may have written zeros when it moved the directory. A copy would share such blocks.
+pub async fn keep_unshared(io: &Io, directory: &Path, bytes: u64, renews: bool) {
+    if renews {
+        let _kept_on_failure = release(io, directory).await;
+    }
+    if list(io, directory).await.is_ok_and(|files| files.is_empty()) {
+        reserve(io, directory, bytes).await;
+    }
+}
+
 /// Frees the headroom if the disk is too full to overwrite `file`, because a copy shares its
 /// blocks. Returns whether the file can be written.
 pub async fn release_for(io: &Io, directory: &Path, file: &Path) -> bool {

@@ -32,6 +32,7 @@ pub(super) async fn watch(shared: Rc<Shared>) {
         return;
     }
     let (io, directory) = (&shared.io, &shared.directory);
+    let mut is_first = true;
     loop {
         if headroom::release_for(io, directory, &manifest).await {
             mark_segments(&shared).await;
@@ -44,7 +45,9 @@ pub(super) async fn watch(shared: Rc<Shared>) {
         }
         let bytes = 2 * REFLINK_WRITE_BYTES;
         if needs_headroom && disk.free_bytes(directory).await.is_ok_and(|free| free > 4 * bytes) {
-            headroom::reserve(io, directory, bytes).await;
+            let bytes = bytes.max(shared.state.borrow().headroom_bytes());
+            headroom::keep_unshared(io, directory, bytes, is_first).await;
+            is_first = false;
         }
         io.sleep(REFLINK_POLL_INTERVAL).await;
     }
