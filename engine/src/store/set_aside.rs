@@ -190,7 +190,7 @@ async fn shortage(
         if free < needed {
             return Ok(Some(format!(
                 "this member must fetch the store from its peers, but {} has no room for it beside \
-                 the old files ({needed} bytes needed, {free} free); nothing was deleted; free \
+                 the old files ({needed} bytes needed, {free} free); no data was deleted; free \
                  space, or move the *.wal and *.checkpoint files to another disk, and start again",
                 directory.display()
             )));

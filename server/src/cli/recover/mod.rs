@@ -183,10 +183,11 @@ async fn repair(
                 })
                 .await?;
             }
-            return Ok(format!(
-                "{}: nothing is damaged, nothing was discarded",
-                directory.display()
-            ));
+            let outcome = match recovered.doubt {
+                None => "nothing is damaged, nothing was discarded",
+                Some(_) => "its last write is torn or damaged, and was dropped; start the server",
+            };
+            return Ok(format!("{}: {outcome}", directory.display()));
         }
         Err(error) => match &error {
             OpenError::Corrupt(_) | OpenError::Missing(_) => println!("{}", report::damage(&error)),
