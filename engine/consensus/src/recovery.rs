@@ -9,7 +9,9 @@
 //! that it voted for has at least that term, so the highest term of all voters is a safe start.
 //!
 //! A member that knows how far its log can have reached still votes for a candidate whose log
-//! reaches as far, since it would have done so with its whole log.
+//! reaches as far, since it would have done so with its whole log. Beside etcd, whose leader sends
+//! no target, that rule stands alone: the member counts as intact, but votes for a shorter log only
+//! if it has heard from every voter that none has a longer one.
 //!
 //! If too few voters are intact to elect a leader, a recovering member votes after all, but only
 //! for a log that is as long as that of every voter. If a whole quorum is recovering, committed
@@ -32,6 +34,8 @@ pub(crate) struct Recovery {
     /// it learned of the loss. It covers all that this member had acknowledged.
     pub(crate) target: Option<u64>,
     pub(crate) reports: BTreeMap<u64, Report>,
+    /// The log end in each peer's latest request for a vote. etcd sends no reports.
+    candidates: BTreeMap<u64, (u64, u64)>,
 }
 
 /// Permission to vote for a candidate.
@@ -45,8 +49,29 @@ pub(crate) enum Permit {
 
 impl Recovery {
     pub(crate) fn new(own: u64, loss: Loss, lost_up_to: Option<(u64, u64)>) -> Recovery {
-        let lost_up_to = lost_up_to.filter(|_| loss == Loss::Entries);
-        Recovery { own, loss, lost_up_to, target: None, reports: BTreeMap::new() }
+        let lost_up_to = lost_up_to.filter(|_| loss != Loss::Everything);
+        let (reports, candidates) = Default::default();
+        Recovery { own, loss, lost_up_to, target: None, reports, candidates }
+    }
+
+    /// Begins a recovery from a loss of unknown extent.
+    pub(crate) fn lose_everything(&mut self) {
+        (self.loss, self.lost_up_to, self.target) = (Loss::Everything, None, None);
+    }
+
+    pub(crate) fn note_candidate(&mut self, id: u64, log_end: (u64, u64)) {
+        if self.lost_up_to.is_some() {
+            self.candidates.insert(id, log_end);
+        }
+    }
+
+    /// Whether every other voter is known to have no longer log than one that ends at `log_end`.
+    fn is_longest(&self, membership: &Membership, log_end: (u64, u64)) -> bool {
+        let reported = |id| self.reports.get(id).map(|report| report.log_end);
+        let mut others = membership.voters.iter().filter(|id| **id != self.own);
+        others.all(|id| {
+            reported(id).max(self.candidates.get(id).copied()).is_some_and(|end| end <= log_end)
+        })
     }
 
     /// Ends the recovery, because this member holds its target.
@@ -73,6 +98,9 @@ impl Recovery {
     /// Whether this member may vote for a candidate, or be one, whose log ends at `log_end`.
     pub(crate) fn permit(&self, membership: &Membership, log_end: (u64, u64)) -> Option<Permit> {
         match self.loss {
+            Loss::None if self.lost_up_to.is_some_and(|last| log_end < last) => {
+                return self.is_longest(membership, log_end).then_some(Permit::Lossless);
+            }
             Loss::None => return Some(Permit::Lossless),
             Loss::Everything => return None,
             Loss::Entries if self.lost_up_to.is_some_and(|last| log_end >= last) => {

@@ -40,7 +40,8 @@ pub struct Stored {
     pub history: Option<WalTerms>,
     /// What this member may have lost.
     pub loss: Loss,
-    /// With `Loss::Entries`, the highest (term, index) that the log can have reached, if known.
+    /// The highest (term, index) that the log can have reached, if it may have lost its end. With
+    /// `Loss::None`, this only restricts the member's vote.
     pub lost_up_to: Option<(u64, u64)>,
 }
 

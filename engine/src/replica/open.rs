@@ -278,6 +278,11 @@ impl Replica {
             }
         };
         let Err(error) = result else {
+            if let Some(wal) = self.wal().filter(|_| recovered.vote_floor.is_some()) {
+                // This member has caught up with a leader, so it holds every committed entry that
+                // it had lost. If this fails, the next turn stops the member.
+                let _ = wal.record_fence().await;
+            }
             self.lifecycle.end_recovery();
             self.lifecycle.serve();
             self.tell_siblings();

@@ -20,7 +20,7 @@ use crate::limits::{ETCD_HASH_LARGE_INTERVAL, ETCD_SNAPSHOT_TOO_LARGE_PAUSE};
 use crate::peer::Network;
 use crate::state::{Command, Form, LogEntry};
 use crate::types::MemberId;
-use crate::wal::{Recovered, Wal};
+use crate::wal::{Doubt, Recovered};
 
 /// Why a process with further keyspaces cannot be in one cluster with etcd.
 pub const KEYSPACES_REFUSED: &str = "etcd has only one keyspace, and this cluster has etcd members \
@@ -136,18 +136,12 @@ pub(super) fn check_intact(file: &MemberFile, recovered: &Recovered) -> Result<(
     Err(OpenError::Bootstrap(text))
 }
 
-/// Lets a member of a mixed cluster take a dropped tail for a torn write. It could only be refused
-/// otherwise, and an ordinary power cut must not cost a member.
-pub(super) async fn dismiss_doubt(
-    wal: &Wal,
-    file: &MemberFile,
-    recovered: &mut Recovered,
-) -> Result<(), OpenError> {
-    // A known loss must stay recorded, and `record_fence` would clear that too.
-    if file.is_mixed() && !recovered.shortened && recovered.doubt.take().is_some() {
-        wal.record_fence().await.map_err(|failure| OpenError::Failed(failure.to_string()))?;
+/// In a mixed cluster, lets a doubt about the last entries restrict only this member's vote. It can
+/// neither recover nor fence there, and an ordinary power cut must not cost a member.
+pub(super) fn narrow_doubt(file: &MemberFile, recovered: &mut Recovered) {
+    if let Some(Doubt::UpTo(term, index)) = recovered.doubt.filter(|_| file.is_mixed()) {
+        (recovered.doubt, recovered.vote_floor) = (None, Some((term, index)));
     }
-    Ok(())
 }
 
 /// Removes [`SPOOL_FILE`], which is only a copy of what the leader has.

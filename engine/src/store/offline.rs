@@ -255,7 +255,7 @@ impl OfflineStore {
             Ok(state) => state,
             Err(error) => return close(&wal).await.and(Err(error)),
         };
-        // As at a start, a doubt does not count in a mixed cluster (`mixed::dismiss_doubt`).
+        // A doubt must not keep a member of a mixed cluster from going back to etcd.
         let is_mixed = mixed.is_some_and(|it| it.is_on);
         let may_have_lost = if is_mixed { recovered.shortened } else { recovered.may_have_lost() };
         let checkpoint = state.applied();

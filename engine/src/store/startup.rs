@@ -286,7 +286,7 @@ async fn open_and_replay(
         }
         let mut log = replayed(&state, &recovered, stored.is_some());
         let file = next_file::recall(file, &log, config.cluster.max_learners)?;
-        mixed::dismiss_doubt(&wal, &file, &mut recovered).await?;
+        mixed::narrow_doubt(&file, &mut recovered);
         log.has_lost_term |= recovered.doubt == Some(Doubt::Everything);
         let mut forced = None;
         if let Some(force) = force {

@@ -108,7 +108,7 @@ pub(crate) fn stored(
     };
     let lost_up_to = match recovered.doubt {
         Some(Doubt::UpTo(term, index)) if !recovered.shortened => Some((term.0, index.0)),
-        _ => None,
+        _ => recovered.vote_floor.map(|(term, index)| (term.0, index.0)),
     };
     Ok(consensus::Stored {
         base,

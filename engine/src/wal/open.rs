@@ -341,6 +341,7 @@ fn recovered(
         incarnation: state.constants.incarnation,
         shortened: state.shortened,
         doubt: state.doubt,
+        vote_floor: None,
         torn_tail,
         log: content.log,
     }

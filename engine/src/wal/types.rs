@@ -249,6 +249,8 @@ pub struct Recovered {
     /// What this or an earlier recovery may have lost with a dropped tail. It lasts as long as
     /// `shortened`, but an ordinary power cut can cause it, so it must not lead to a refusal.
     pub doubt: Option<Doubt>,
+    /// A doubt that the caller has taken out of `doubt`, because it is only to restrict the vote.
+    pub vote_floor: Option<(Term, RaftIndex)>,
     /// The tail that this recovery dropped, if any.
     pub torn_tail: Option<TornTail>,
 }

@@ -181,7 +181,7 @@ impl Node {
     pub fn lose_everything(&mut self) {
         let term = self.term();
         self.raw.raft.become_follower(term, 0);
-        (self.recovery.loss, self.recovery.target) = (Loss::Everything, None);
+        self.recovery.lose_everything();
     }
 
     /// Records the report of a peer that uses the same membership.

@@ -92,6 +92,7 @@ impl Node {
             }
             MessageKind::Vote | MessageKind::PreVote => {
                 let log_end = (message.log_term, message.index);
+                self.recovery.note_candidate(message.from, log_end);
                 let permit = self.recovery.permit(&self.membership, log_end);
                 self.needs_fence |= permit == Some(Permit::Lossy);
                 permit.is_some()

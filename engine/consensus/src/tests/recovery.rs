@@ -74,6 +74,27 @@ fn a_member_that_knows_what_it_lost_votes_only_for_a_log_that_has_it() {
     assert!(!group.members[&holder].node.is_recovering());
 }
 
+/// Beside etcd, the member does not recover, but its vote is as careful. If no voter has the entry,
+/// it was never committed, and the election must go on.
+#[test]
+fn an_intact_member_with_a_doubt_waits_for_the_longest_log() {
+    for is_kept in [true, false] {
+        let (mut group, [leader, holder, _]) = committed_on_two();
+        for id in if is_kept { vec![holder] } else { vec![holder, leader] } {
+            drop_last_entry(&mut group, id);
+            group.members.get_mut(&id).expect("a member").disk.loss = Loss::None;
+            group.members.get_mut(&id).expect("a member").crash(id);
+        }
+        group.cut = vec![leader];
+        run(&mut group, 60);
+        assert_eq!(group.leader(), None, "either candidate may lose the entry");
+        group.cut.clear();
+        run(&mut group, 100);
+        assert!(group.leader().is_some());
+        assert_eq!(payloads(&group, holder).len(), usize::from(is_kept));
+    }
+}
+
 /// A second process with the member's id has acknowledged entries while the original was cut off.
 /// When the original returns, the leader must forget those acknowledgements.
 #[test]
