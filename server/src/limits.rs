@@ -508,6 +508,8 @@ pub const PEER_URL_BYTES_MAX: usize = 1024;
 pub const TIMED_PEERS_MAX: usize = 256;
 /// Streams that require a leader end after this many consecutive checks without one, as in etcd.
 pub const LEADERLESS_CHECKS_MAX: u32 = 3;
+/// A client that logs in again this soon after a failure has no other member to try.
+pub const LOGIN_RETRY_TIME_MAX: Duration = Duration::from_secs(1);
 /// TTL of the lease that a Lock or Election call without one gets, as in etcd.
 pub const SESSION_TTL_S: i64 = 60;
 /// The most copies of its name that a Lock or Election call has in its requests to the store.

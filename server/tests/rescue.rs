@@ -4,11 +4,14 @@
 use std::thread;
 use std::time::Duration;
 
+use prost::Message;
+use ringbolt_proto::etcdserverpb::AuthenticateRequest;
 use ringbolt_proto::method::Name;
 use serde_json::json;
 
 use crate::access::post;
 use crate::gone::{get, log_in, save};
+use crate::streams::watch_request;
 use crate::support::cluster::{flags, harnesses, start_all_with, start_with};
 use crate::support::{Call, Harness, READY};
 
@@ -42,7 +45,15 @@ fn a_restarted_survivor_serves_its_snapshot_to_root_and_later_rejoins() {
 
     let refusal = |token| save(&server, token).err().unwrap_or_default();
     assert_eq!(refusal(None), "etcdserver: user name is empty");
-    assert!(log_in(&server, "wrong").is_err());
+    // The cluster may be healthy, so no login may fail in a way that makes its client give up.
+    assert!(log_in(&server, "wrong").unwrap_err().contains("use another member"));
+    let login = AuthenticateRequest { name: "newer".into(), password: "secret".into() };
+    let unknown = Call::start(server.connect(), Name::Authenticate, None, &login.encode_to_vec());
+    assert_eq!(unknown.response().unwrap_err(), REFUSED);
+    let login = AuthenticateRequest { name: "root".into(), ..login };
+    let (login, leader) = (login.encode_to_vec(), Some(("hasleader", "true")));
+    let for_watch = Call::with_metadata(server.connect(), Name::Authenticate, leader, &login);
+    assert_eq!(for_watch.response().unwrap_err(), REFUSED);
     let app = json!({"name": "app", "password": "other"});
     let app = post(&server, "auth/authenticate", None, &app).expect("a login");
     assert_eq!(refusal(app["token"].as_str()), "etcdserver: permission denied");
@@ -65,6 +76,8 @@ fn a_restarted_survivor_serves_its_snapshot_to_root_and_later_rejoins() {
     assert!(server.read_until(READY));
     for server in [&restored, &server, &other] {
         assert!(post(server, "kv/range", Some(&token), &read).is_err(), "the token was local");
+        let watch = Call::start(server.connect(), Name::Watch, Some(&token), &watch_request());
+        assert!(watch.response().is_err(), "the stream ends, so that its client logs in again");
         let token = log_in(server, "secret").expect("a login");
         let found = post(server, "kv/range", Some(&token), &read).expect("a read");
         assert_eq!(found["kvs"][0]["value"], "a2VwdA==");

@@ -21,7 +21,7 @@ use crate::support::{Call, Harness, Server};
 
 const KEY: &str = "app/password";
 
-fn watch_request() -> Vec<u8> {
+pub(crate) fn watch_request() -> Vec<u8> {
     let create = WatchCreateRequest { key: KEY.into(), ..Default::default() };
     WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }.encode_to_vec()
 }

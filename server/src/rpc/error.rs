@@ -8,6 +8,10 @@ use crate::codec::grpc::{Code, Status};
 /// etcd's text for an overload, which has no status code of its own.
 pub const TOO_MANY_REQUESTS: &str = "etcdserver: too many requests";
 
+/// etcd's Go client takes this text as proof that the call had no effect, and so repeats even a
+/// write at its next endpoint. Source: `isSafeRetryMutableRPC` in `client/v3/retry.go`.
+pub const TRY_ANOTHER_MEMBER: &str = "there is no connection available";
+
 /// The gRPC status for `reason`, with etcd's exact code and text where etcd has that error.
 #[must_use]
 pub fn status_of(reason: Reason) -> Status {

@@ -10,7 +10,8 @@
 //!    └──────────────────a leader──────────────────┘
 //! ```
 
-use std::rc::Rc;
+use std::cell::RefCell;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use ringbolt_engine::replica::Replica;
@@ -28,12 +29,9 @@ use crate::codec::grpc::{Code, Status};
 use crate::log;
 use crate::relay::Placement;
 use crate::rpc::connection::Connections;
-use crate::rpc::{Call, CallEvent, ListenerContext, Service};
+use crate::rpc::error::TRY_ANOTHER_MEMBER;
+use crate::rpc::{Call, CallEvent, ClientInfo, ListenerContext, Service};
 use crate::trace::Tracer;
-
-/// etcd's Go client takes this text as proof that the call had no effect, and so repeats even a
-/// write at its next endpoint. Source: `isSafeRetryMutableRPC` in `client/v3/retry.go`.
-const TRY_ANOTHER_MEMBER: &str = "there is no connection available";
 
 /// Serves `listeners` whenever the keyspace is stranded, until this future is dropped. `clients` is
 /// what they serve once the keyspace is ready.
@@ -87,7 +85,11 @@ impl OpenPort {
     ) -> OpenPort {
         let (io, probes) = (&shard.io, Rc::new(Starting));
         let context = ListenerContext {
-            service: Rc::new(Gate { io: io.clone(), inner: clients.service.clone() }),
+            service: Rc::new(Gate {
+                io: io.clone(),
+                inner: clients.service.clone(),
+                logged_in: RefCell::default(),
+            }),
             web: Some(match clients.web {
                 Some(_) => {
                     HttpServer::for_clients(io, probes, Policy::of(&shard.settings.config), None)
@@ -120,15 +122,35 @@ impl Drop for OpenPort {
 struct Gate {
     io: Io,
     inner: Rc<dyn Service>,
+    /// The connections whose last login was passed on.
+    logged_in: RefCell<Vec<Weak<ClientInfo>>>,
+}
+
+impl Gate {
+    /// Passes on only every other login of a connection. A client that takes turns between two
+    /// endpoints would otherwise always log in here, and always have that token refused there.
+    fn admits_login(&self, call: &Call) -> bool {
+        let (mut logged_in, client) = (self.logged_in.borrow_mut(), Rc::downgrade(&call.client));
+        let is_repeated = logged_in.iter().any(|it| it.ptr_eq(&client));
+        logged_in.retain(|it| it.strong_count() > 0 && !it.ptr_eq(&client));
+        logged_in.extend((!is_repeated).then_some(client));
+        !is_repeated
+    }
 }
 
 impl Service for Gate {
     fn call(self: Rc<Self>, call: Call) {
-        if matches!(call.method.name, Name::Snapshot | Name::Status | Name::Authenticate) {
+        let is_served = match call.method.name {
+            Name::Snapshot | Name::Status => true,
+            // A watch's login asks for a leader, and `no leader` would end that watch for good.
+            Name::Authenticate => !call.metadata.requires_leader() && self.admits_login(&call),
+            _ => false,
+        };
+        if is_served {
             return self.inner.clone().call(call);
         }
         let refusal = Status::new(Code::Unavailable, TRY_ANOTHER_MEMBER);
-        if self.io.is_near_task_limit() {
+        if call.method.name == Name::Authenticate || self.io.is_near_task_limit() {
             return call.responder.finish(refusal);
         }
         let io = self.io.clone();

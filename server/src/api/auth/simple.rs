@@ -9,6 +9,8 @@ use ringbolt_engine::state::etcd::login_token;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 /// 16 random letters give 91 random bits.
 const SECRET_LETTERS: usize = 16;
+/// Replaces the first letter of a token that was issued without a log entry.
+const LOCAL_MARK: &str = "_";
 
 /// The random part of a token.
 pub struct Secret(String);
@@ -26,6 +28,12 @@ impl Secret {
             Some(char::from(LETTERS[digit]))
         });
         letters.collect::<Option<String>>().map(Secret)
+    }
+
+    /// Marks the secret of a token that only this member will know; see [`is_local`].
+    #[must_use]
+    pub fn into_local(self) -> Secret {
+        Secret(format!("{LOCAL_MARK}{}", &self.0[LOCAL_MARK.len()..]))
     }
 
     /// The hash by which members recognize the secret.
@@ -54,6 +62,13 @@ pub fn parse(token: &str) -> Option<(RaftIndex, TokenDigest)> {
     let (secret, rest) = token.split_at_checked(SECRET_LETTERS)?;
     let index = rest.strip_prefix('.').filter(|index| !index.starts_with(['+', '0']))?;
     Some((RaftIndex(index.parse().ok()?), digest_of(secret)))
+}
+
+/// Whether `token` comes from a member that was cut off from its cluster, and so is valid nowhere
+/// else.
+#[must_use]
+pub fn is_local(token: &str) -> bool {
+    token.starts_with(LOCAL_MARK)
 }
 
 /// The value under which members have stored `token`, if it was issued while the cluster was mixed.

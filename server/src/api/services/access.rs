@@ -16,12 +16,12 @@
 //!   have been enabled.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use ringbolt_engine::Reason;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::state::State;
-use ringbolt_io::Io;
+use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Access, Name};
 
 use super::Keyspace;
@@ -43,6 +43,8 @@ pub(super) struct Authenticator {
     pub(super) signers: Rc<Workers>,
     /// Whether `auth::loss` has recorded that auth is enabled.
     pub(super) is_recorded: Cell<bool>,
+    /// The connection and the time of the last login that failed without a read barrier.
+    pub(super) failed_locally: RefCell<(Weak<ClientInfo>, MonoTime)>,
     jwt: Option<RefCell<Verifier>>,
 }
 
@@ -53,7 +55,13 @@ impl Authenticator {
             Tokens::None | Tokens::Simple => None,
         };
         let (workers, signers) = (Workers::new(io, settings.workers), Workers::new(io, 1));
-        Authenticator { workers, signers, is_recorded: Cell::new(false), jwt }
+        Authenticator {
+            workers,
+            signers,
+            is_recorded: Cell::new(false),
+            failed_locally: RefCell::default(),
+            jwt,
+        }
     }
 }
 

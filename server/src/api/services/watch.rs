@@ -36,6 +36,7 @@ use self::watchers::{Options, Watchers};
 use super::access::{self, Credentials};
 use super::large::events::PinnedEvents;
 use super::{Keyspace, role};
+use crate::api::auth::simple;
 use crate::codec::grpc::{Code, Status, unmarshal};
 use crate::limits::{
     ABANDONED_STREAM_TIME_MAX, COPIED_PAYLOAD_BYTES_MAX, STREAM_QUEUE_BYTES_MAX,
@@ -316,6 +317,11 @@ impl WatchStream {
             self.recheck = Recheck::allowed(&self.keyspace, caller);
         }
         let range = match (authorized, create.start_revision) {
+            // The client's last login happened to reach a member that is cut off. It would give up
+            // a cancelled watcher, but it opens a new stream with a new login.
+            (Err(denial), _) if denial.code == Code::Unauthenticated && self.has_local_token() => {
+                return Err(SendError::Status(Status { code: Code::Unavailable, ..denial }));
+            }
             // etcd rejects a negative revision first.
             (Err(denial), 0..) => Err(denial.to_string()),
             _ => self.check(&create).map_err(str::to_owned),
@@ -361,6 +367,10 @@ impl WatchStream {
             responder: &self.responder,
         };
         access::check_current(&self.keyspace, credentials, rule).await
+    }
+
+    fn has_local_token(&self) -> bool {
+        self.metadata.token().is_some_and(simple::is_local)
     }
 
     async fn check_again(&mut self) -> Result<(), SendError> {

@@ -1,5 +1,7 @@
 //! `Auth/Authenticate`: verifies a password and issues a token.
 
+use std::rc::Rc;
+
 use bytes::Bytes;
 use ringbolt_engine::auth::{AuthChange, Principal};
 use ringbolt_engine::{Error, Reason};
@@ -12,14 +14,18 @@ use crate::api::auth::{Tokens, password};
 use crate::api::services::kv::read_barrier;
 use crate::api::services::{Keyspace, decode_request};
 use crate::codec::grpc::{Code, Status};
+use crate::limits::LOGIN_RETRY_TIME_MAX;
 use crate::log;
-use crate::rpc::Call;
-use crate::rpc::error::{self, status_of};
+use crate::rpc::error::{self, TRY_ANOTHER_MEMBER, status_of};
+use crate::rpc::{Call, GATEWAY_FIELD};
 
 /// etcd's error text for a login as a user that has no password. It is also the error for an
 /// invalid `hashedPassword`.
 pub(super) const NO_PASSWORD_USER: &str =
     "auth: authentication failed, password was given for no password user";
+
+const UNKNOWN_HERE: &str = "ringbolt: authentication failed on a member that is cut off from its \
+    cluster; check the user and the password, or use another member";
 
 /// Verifies the password and issues a token. If the auth store changes meanwhile, it starts over,
 /// but runs bcrypt again only if the user's password hash has changed.
@@ -78,7 +84,7 @@ async fn issue(
         // Without a read barrier, the member issues a token that only it knows, and never a JWT:
         // the password may have changed since, and other members would accept a JWT.
         _ if keyspace.replica.status().has_local_logins => {
-            let secret = generate_secret()?;
+            let secret = generate_secret()?.into_local();
             let index = keyspace.replica.issue_local_token(&user, secret.digest());
             Ok(Some(secret.into_token(index)))
         }
@@ -126,5 +132,15 @@ fn failed(keyspace: &Keyspace, call: &Call, known_user: Option<&str>, status: St
     fields.extend(known_user.map(|name| ("user-name", name.into())));
     fields.push(("error", (&*status.message).into()));
     log::warn("authentication failed", fields);
-    status
+    if keyspace.replica.status().has_local_logins { local_failure(keyspace, call) } else { status }
+}
+
+/// The cluster may have a newer password than this member, so etcd's Go client is first sent to its
+/// next endpoint. If it has none and comes back at once, it is told the reason.
+fn local_failure(keyspace: &Keyspace, call: &Call) -> Status {
+    let (client, now) = (Rc::downgrade(&call.client), keyspace.io.now());
+    let (last, at) = keyspace.authenticator.failed_locally.replace((client.clone(), now));
+    let is_back = last.ptr_eq(&client) && now.since(at) < LOGIN_RETRY_TIME_MAX;
+    let is_told = is_back || call.metadata.get(GATEWAY_FIELD).is_some();
+    Status::new(Code::Unavailable, if is_told { UNKNOWN_HERE } else { TRY_ANOTHER_MEMBER })
 }
