@@ -19,7 +19,7 @@ $sim --members 3 --seeds 1..3 --span-s 8 --pace dense --mode safe \
 $sim --members 3 --seeds 1..4 --span-s 3 --pace dense --mode safe --cluster-faults hung-disk,full-disk \
     --reaches fallen-out
 # A follower in memory mode gets a snapshot in place of the large entry that it has forwarded.
-$sim --members 3 --seed 18 --span-s 2 --pace dense --mode memory --cluster-faults large-entry \
+$sim --members 3 --seed 106 --span-s 2 --pace dense --mode memory --cluster-faults large-entry \
     --reaches large-entries-skipped
 # A bit flips in the last write. Power cuts of all members rarely need all voters back.
 $sim --seeds 1..5 --span-s 2 --mode safe --faults kill,last-write

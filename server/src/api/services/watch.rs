@@ -373,15 +373,24 @@ impl WatchStream {
         self.metadata.token().is_some_and(simple::is_local)
     }
 
-    async fn check_again(&mut self) -> Result<(), SendError> {
+    /// Whether events may be sent without [`WatchStream::check_again`].
+    #[inline]
+    fn may_deliver(&self) -> bool {
+        let state = self.keyspace.replica.state();
+        self.recheck.is_current(&state.auth) && state.is_loaded()
+    }
+
+    async fn check_again(&mut self) -> Result<(), Status> {
         let credentials = Credentials {
             metadata: &self.metadata,
             client: &self.client,
             responder: &self.responder,
         };
-        // Boxed, so that this rare wait does not enlarge the task of every stream.
-        let checked = Box::pin(self.recheck.run(&self.keyspace, credentials, &self.watchers));
-        checked.await.map_err(SendError::Status)
+        self.recheck.run(&self.keyspace, credentials, &self.watchers).await?;
+        // A follower may have freed its keys to make room for a snapshot. The client then resumes
+        // on a new stream, which waits until the keys are back.
+        let is_loaded = self.keyspace.replica.state().is_loaded();
+        is_loaded.then_some(()).ok_or_else(|| status_of(Reason::Timeout))
     }
 
     /// Validates a create request in etcd's order. Returns its key range or the cancel reason.
@@ -466,13 +475,9 @@ impl WatchStream {
     async fn deliver(&mut self) -> Result<(), SendError> {
         // Wait for capacity first: events pulled earlier would be held without being charged.
         let is_wide = self.wait_for_capacity().await?;
-        if self.recheck.is_due(&self.keyspace) {
-            self.check_again().await?;
-        }
-        if !self.keyspace.replica.state().is_loaded() {
-            // This follower has freed its keys to make room for a snapshot. The client resumes on a
-            // new stream, which waits until the keys are back.
-            return Err(SendError::Status(status_of(Reason::Timeout)));
+        if !self.may_deliver() {
+            // Boxed, so that this rare wait does not enlarge the task of every stream.
+            Box::pin(self.check_again()).await.map_err(SendError::Status)?;
         }
         let standalone = self.fill_bundle();
         // Take the flag before the next await, because all streams share it.

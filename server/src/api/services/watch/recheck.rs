@@ -41,10 +41,10 @@ impl Recheck {
         Recheck { version: version_of(auth), user: caller.name().and_then(with_hash) }
     }
 
-    /// Whether the auth store has changed, so that [`Recheck::run`] must precede the next event.
+    /// Whether `auth` is unchanged. If not, [`Recheck::run`] must precede the next event.
     #[inline]
-    pub(super) fn is_due(&self, keyspace: &Keyspace) -> bool {
-        self.version != version_of(&keyspace.replica.state().auth)
+    pub(super) fn is_current(&self, auth: &AuthStore) -> bool {
+        self.version == version_of(auth)
     }
 
     /// Checks all watchers. The error ends the stream, with the code on which clients log in and
