@@ -25,6 +25,9 @@ pub(crate) struct Backoff {
     /// The term in which this member saw a better candidate. If that election fails, this member
     /// waits longer, so that the better candidate tries again first.
     pub(crate) outranked_in: Option<u64>,
+    /// The term in which this member saw a candidate with a shorter log. It then waits no random
+    /// extra time, or that candidate could come first, and fail, again and again.
+    pub(crate) outranks_in: Option<u64>,
 }
 
 impl Backoff {
@@ -38,6 +41,7 @@ impl Backoff {
             vote_time: 0,
             delay: 0,
             outranked_in: None,
+            outranks_in: None,
         }
     }
 
@@ -57,6 +61,7 @@ impl Backoff {
             let span = self.span();
             // The random part of the delay grows with the timeout, because a slow vote is split
             // more easily.
+            let random = if self.outranks_in == Some(term) { 0 } else { random };
             let spread = random % (span - self.timeout + 1) as u64;
             let spread = usize::try_from(spread).expect("below a usize");
             let reluctance = if self.is_reluctant { self.timeout } else { 0 };
@@ -88,5 +93,23 @@ impl Backoff {
     pub(crate) fn is_slow_election(&self) -> bool {
         // Even a fast flush can span one tick, so only more than one counts as slow.
         self.leaderless.is_some() && self.vote_time > 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// After three failed elections, the timeout of 10 ticks has grown to 80.
+    #[test]
+    fn a_member_with_a_longer_log_than_the_candidate_tries_first() {
+        for (outranks_in, expected) in [(None, 80 + 50), (Some(5), 80)] {
+            let mut backoff = Backoff::new(10, 1);
+            for term in 2..5 {
+                while !backoff.tick(term, true, 0) {}
+            }
+            backoff.outranks_in = outranks_in;
+            assert_eq!((1..).find(|_| backoff.tick(5, true, 50)), Some(expected));
+        }
     }
 }

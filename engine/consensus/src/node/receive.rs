@@ -62,6 +62,8 @@ impl Node {
             let rival = ((message.log_term, message.index), message.from);
             if self.raw.raft.vote == message.from || rival > (self.log_end(), self.config.id) {
                 self.backoff.outranked_in = Some(message.term);
+            } else if rival.0 < self.log_end() {
+                self.backoff.outranks_in = Some(message.term);
             }
         }
     }
