@@ -159,6 +159,7 @@ impl Io {
     }
 
     /// Wakes a task of this shard in a time slice of the deferred tasks.
+    #[inline]
     pub(crate) fn wake_deferred(&self, group: u64, waker: Waker) {
         self.core.deferred.waiting.borrow_mut().push_back((group, waker));
         self.core.deferred.unordered.update(|count| count + 1);
