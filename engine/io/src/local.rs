@@ -46,6 +46,7 @@ impl Notify {
 
     /// Like `notify`, but the waiting task runs after the requests in progress: see [`Io::defer`].
     /// Tasks with the same `group` above 0 run one after another.
+    #[inline]
     pub fn notify_deferred(&self, io: &Io, group: u64) {
         if self.pending.replace(true) {
             return;

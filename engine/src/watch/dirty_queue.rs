@@ -91,6 +91,7 @@ impl DirtyQueue {
     }
 
     /// Appends a watcher, notifies the stream, and returns the watcher's ticket.
+    #[inline]
     pub(super) fn push(&self, key: WatcherKey) -> u64 {
         let mut inner = self.inner.borrow_mut();
         let ticket = inner.first + inner.slots.len() as u64;
