@@ -117,6 +117,8 @@ impl<S: Store> Run<S> {
             End::FlushFails => {
                 self.set_disk_failing();
                 self.world.disk_faults(self.machine, |disk| disk.sync_error_ppm = 300_000);
+                // Without a new segment, not even the end of a lease can be logged.
+                self.harnesses.iter().for_each(|harness| harness.unwritable(2 * span));
                 self.run_for(2 * span)?;
                 return self.finish(kind);
             }
@@ -334,6 +336,7 @@ impl<S: Store> Run<S> {
         self.world.disk_faults(self.machine, |disk| disk.sync_error_ppm = 100_000);
         self.start();
         self.run_to(&[Stage::Serving, Stage::Idle, Stage::Refused])?;
+        self.harnesses.iter().for_each(|harness| harness.unwritable(span));
         self.run_for(span)?;
         self.finish(kind)
     }
