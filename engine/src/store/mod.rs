@@ -14,7 +14,7 @@
 //! | `plan`, `next_file` | the decisions of a start, before and after the replay, without I/O |
 //! | `startup`, `preload`, `replay` | opening the files, and applying the committed entries |
 //! | `force`, `set_aside` | `--force-new-cluster`; the files that a member gives up |
-//! | `offline`, `repair` | writing, reading and repairing a stopped store |
+//! | `new_store`, `offline`, `repair` | writing, reading and repairing a stopped store |
 //! | `memory_limit` | when the process has too little memory for more data |
 //!
 //! Deleting data is the one step that cannot be undone. So this list has every place where the
@@ -65,6 +65,7 @@ pub(crate) mod member_file;
 pub(crate) mod member_record;
 pub(crate) mod memory_limit;
 pub(crate) mod mixed;
+mod new_store;
 mod next_file;
 mod offline;
 mod plan;
@@ -79,7 +80,8 @@ pub use follow::ACCEPT_LOSS_FILE;
 pub use marker::{COPY_FILE, FORCED_FILE};
 pub use member_file::{MEMBER_FILE, listed_members, lists_no_peer};
 pub use mixed::{KEYSPACES_REFUSED, MixedRecord};
-pub use offline::{NewStore, OfflineStore, StorePaths};
+pub use new_store::NewStore;
+pub use offline::{OfflineStore, StorePaths};
 pub use repair::{LossReport, accept_loss, preview_loss, read_surviving};
 pub use set_aside::is_set_aside;
 pub use storage::check_entry;
