@@ -7,9 +7,9 @@ use ringbolt_engine::mvcc::Mvcc;
 use ringbolt_proto::ringboltpb::Position;
 
 use super::archive::{Chains, Identities, Resets};
+use super::choice::state_at;
 use super::coverage::Coverage;
 use super::replay::Stop;
-use super::restore::state_at;
 use super::search::{Goal, Search};
 use super::source::{Source, warn};
 

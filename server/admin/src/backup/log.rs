@@ -14,10 +14,10 @@ use ringbolt_engine::state::{Command, Envelope};
 use serde_json::json;
 
 use super::archive::{Chains, Decryption, Link, Object, Order, ReadError, timestamp};
+use super::choice::{last_ns, only_cluster};
 use super::coverage::Coverage;
 use super::list::{Status, stretches};
 use super::replay::{Applied, Failure, Stop, events_after, replay};
-use super::restore::{last_ns, only_cluster};
 use super::source::{ClusterChoice, Source, SourceOptions, age, seconds, warn};
 use crate::cli::print_or_stop;
 use crate::text::{key_text, printable};

@@ -5,6 +5,7 @@
 //! `revert`. The rest are the commands.
 
 pub mod archive;
+mod choice;
 mod coverage;
 mod history;
 mod list;
@@ -19,9 +20,9 @@ mod source;
 mod tests;
 mod verify;
 
+pub(crate) use choice::only_cluster;
 pub(crate) use history::{ClusterBackups, Stage};
 pub(crate) use replay::events_after;
-pub(crate) use restore::only_cluster;
 pub(crate) use ringbolt_connect::quantity::time as parse_time;
 pub(crate) use search::Goal;
 pub(crate) use source::{ClusterChoice, Source, seconds, table, warn};

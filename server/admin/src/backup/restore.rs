@@ -7,11 +7,10 @@ use ringbolt_engine::Revision;
 use ringbolt_engine::state::State;
 use ringbolt_server::cli::restore_target::RestoreTarget;
 
-use super::archive::limits::{
-    FENCE_REVISIONS, FENCE_REVISIONS_MAX, FUTURE_NS, LAST_STATES_NAMED_MAX,
-};
-use super::archive::{Chains, Decryption, Identities, Resets, now_ns, timestamp};
-use super::search::{Goal, Reached, Search, fingerprint};
+use super::archive::limits::{FENCE_REVISIONS, FENCE_REVISIONS_MAX};
+use super::archive::{Chains, Decryption};
+use super::choice::state_to_restore;
+use super::search::{Goal, Reached, fingerprint};
 use super::source::{ClusterChoice, Source, SourceOptions, age, seconds, warn};
 use crate::cli::print;
 
@@ -63,14 +62,14 @@ pub fn run(options: &Options) -> Result<(), String> {
     let (archive, identities) = (options.source.archive()?, options.decryption.identities()?);
     let directory = options.target.begin()?;
     let source = Source::open(archive)?;
-    let chains = only_cluster(&source, options.cluster)?;
     let goal = match (options.to_revision, options.to_time, options.to_point) {
         (Some(revision), ..) => Goal::Revision(revision),
         (_, Some(time_ns), _) => Goal::Time(time_ns),
         (.., Some(Point { index, hash, .. })) => Goal::Entry { index, hash },
         _ => Goal::Newest,
     };
-    let Reached { mut state, route, time_ns } = state_at(&source, &identities, chains, goal)?;
+    let (chains, Reached { mut state, route, time_ns }) =
+        state_to_restore(&source, &identities, options.cluster, goal)?;
     let last = &chains.objects()[route[route.len() - 1]];
     if matches!(goal, Goal::Revision(_)) && last.is_full() {
         warn(&format!(
@@ -109,92 +108,6 @@ pub fn run(options: &Options) -> Result<(), String> {
     ))
 }
 
-/// Builds the state of `goal`, and warns if it may not be the state that the user expects.
-pub(crate) fn state_at(
-    source: &Source,
-    identities: &Identities,
-    chains: &Chains,
-    goal: Goal,
-) -> Result<Reached, String> {
-    let mut search = Search::new(source, identities, chains);
-    let reached = search.reach(goal)?;
-    for problem in &search.problems {
-        warn(&format!("{problem}; other objects were used instead"));
-    }
-    let last = reached.route[reached.route.len() - 1];
-    warn_about_goal(chains, last, goal);
-    warn_about_resets(chains, last, goal);
-    Ok(reached)
-}
-
-pub(crate) fn only_cluster(source: &Source, choice: ClusterChoice) -> Result<&Chains, String> {
-    let chosen = source.chosen(choice)?;
-    if let [chains] = chosen[..] {
-        return Ok(chains);
-    }
-    let describe =
-        |chains: &Chains| format!("{:x} (until {})", chains.cluster_id(), seconds(last_ns(chains)));
-    let clusters: Vec<String> = chosen.into_iter().map(describe).collect();
-    Err(format!(
-        "{} has backups of the clusters {}; choose one with --cluster-id",
-        source.archive,
-        clusters.join(", ")
-    ))
-}
-
-/// Warns if the restored revision is of a history that has been replaced, or if the newest backup
-/// is dated in the future.
-fn warn_about_goal(chains: &Chains, last: usize, goal: Goal) {
-    let object = &chains.objects()[last];
-    match goal {
-        Goal::Revision(_) if chains.is_superseded(last) => warn(&format!(
-            "this revision is from about {}; the cluster was restored or started anew after that",
-            seconds(object.end.time_ns)
-        )),
-        Goal::Newest if object.end.time_ns > now_ns().saturating_add(FUTURE_NS) => warn(&format!(
-            "the newest backup is dated {}, in the future; if a member's clock was wrong then, \
-             choose a later state from `backup list` with --to-revision",
-            seconds(object.end.time_ns)
-        )),
-        _ => {}
-    }
-}
-
-/// Names the states from before new histories and losses that the user may have meant.
-fn warn_about_resets(chains: &Chains, restored: usize, goal: Goal) {
-    let (objects, resets) = (chains.objects(), Resets::of(chains));
-    let count = resets.count_before(restored);
-    let is_earlier = |number: usize| resets.count_before(number) < count;
-    if let Goal::Revision(revision) = goal
-        && (0..objects.len()).any(|other| objects[other].holds(revision) && is_earlier(other))
-    {
-        warn(&format!(
-            "the cluster used revision {revision} twice, and this is the later state; for the one \
-             before the new history or loss, give --to-time as `backup list` shows it"
-        ));
-    }
-    if goal != Goal::Newest {
-        return;
-    }
-    for state in resets.states().iter().rev().take(LAST_STATES_NAMED_MAX) {
-        let (end, flag) = (&objects[state.number].end, resets.restore_flag(state.number));
-        let by_time = format!("--to-time {}", timestamp(end.time_ns));
-        let exact = format!(" ({by_time} adds the leases and users from after that write)");
-        warn(&format!(
-            "a {} came after revision {} of {}{}; if the cluster lost its data then, restore with \
-             {flag} instead{}",
-            state.cause.text(),
-            end.revision,
-            seconds(end.time_ns),
-            end.keys.map(|keys| format!(" ({keys} keys)")).unwrap_or_default(),
-            if flag == by_time { "" } else { &exact }
-        ));
-    }
-    if let Some(more @ 1..) = resets.states().len().checked_sub(LAST_STATES_NAMED_MAX) {
-        warn(&format!("`backup list` shows {more} older states of this kind"));
-    }
-}
-
 /// An alarm is about a member of the old cluster, and would make the new one refuse writes. A
 /// member that is still short of space raises `NOSPACE` again.
 fn clear_alarms(state: &mut State) {
@@ -205,11 +118,6 @@ fn clear_alarms(state: &mut State) {
     if alarms.corrupt() {
         warn("the alarm CORRUPT was active, and is cleared; members had different data then");
     }
-}
-
-/// The latest time in the name of any object, even one that cannot be restored.
-pub(super) fn last_ns(chains: &Chains) -> u64 {
-    chains.objects().iter().map(|object| object.end.time_ns).max().unwrap_or(0)
 }
 
 impl FromStr for Point {
