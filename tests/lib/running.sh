@@ -62,8 +62,8 @@ check_load() {
     bench 0 load --endpoints "$ENDPOINT" --workload get --connections 2 --total 5 --seconds 20
     holds '.requests == 5 and all(.warnings[]; contains("misses") | not)'
     says 'should take up to about 20 seconds'
-    bench 0 load --endpoints "$ENDPOINT" --workload get --total 1 --duration 5M
-    says 'for minutes, write "5m"'
+    bench 2 load --endpoints "$ENDPOINT" --workload get --total 1 --duration 5M
+    says 'minutes or months? Write 5m or 5months'
 }
 
 check_two_running_servers() {

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use clap::{ValueEnum, value_parser};
+use ringbolt_connect::quantity::duration_text;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::client::{Purpose, Target, TargetOptions, method};
@@ -176,7 +177,7 @@ impl Arguments {
             ("clients", Some(shape.connections.saturating_mul(shape.streams).to_string())),
             ("rate", self.rate.map(|rate| rate.to_string())),
             ("total", self.total.map(|total| total.to_string())),
-            ("duration", self.time().map(|time| humantime::format_duration(time).to_string())),
+            ("duration", self.time().map(duration_text)),
             ("val-size", is_write.then(|| shape.value_bytes.to_string())),
             (values::PARAMETER, is_write.then(|| self.values.to_string())),
         ];

@@ -29,6 +29,7 @@ use std::io;
 use std::time::Duration;
 
 use clap::value_parser;
+use ringbolt_connect::quantity::duration_text;
 
 use crate::client::Target;
 use crate::driver::{Estimate, KeyOptions, Keys, float, pause};
@@ -244,7 +245,7 @@ impl Options {
     }
 
     fn parameters(&self, plan: Plan, apiservers: usize) -> BTreeMap<String, String> {
-        let (goal, time) = (self.goal(), |time| humantime::format_duration(time).to_string());
+        let goal = self.goal();
         let pod_churn = self.pod_churn.or(goal.is_none().then_some(plan.size.pod_churn));
         let Timing { duration, compaction_interval, full_list_interval, .. } = plan.timing;
         let all = [
@@ -257,13 +258,13 @@ impl Options {
             ("kubernetes", (self.kubernetes == Release::V1_38).then(|| "1.38".to_owned())),
             ("get-rate", plan.timing.get_rate.map(|rate| rate.to_string())),
             ("apiservers", Some(apiservers.to_string())),
-            ("duration", Some(time(duration))),
-            ("compaction-interval", Some(time(compaction_interval.unwrap_or_default()))),
-            ("full-list-interval", Some(time(full_list_interval))),
-            ("warm-up", self.warm_up.map(time)),
-            ("p99", goal.map(|goal| time(goal.p99))),
-            ("sustain", self.sustain.map(time)),
-            ("search-time", goal.map(|goal| time(goal.time))),
+            ("duration", Some(duration_text(duration))),
+            ("compaction-interval", Some(duration_text(compaction_interval.unwrap_or_default()))),
+            ("full-list-interval", Some(duration_text(full_list_interval))),
+            ("warm-up", self.warm_up.map(duration_text)),
+            ("p99", goal.map(|goal| duration_text(goal.p99))),
+            ("sustain", self.sustain.map(duration_text)),
+            ("search-time", goal.map(|goal| duration_text(goal.time))),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
     }

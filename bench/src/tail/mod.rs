@@ -13,6 +13,7 @@ use std::io;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use ringbolt_connect::quantity::duration_text;
 
 use crate::client::Target;
 use crate::driver::{Estimate, KeyOptions, Keys, float, pause, progress, whole};
@@ -86,7 +87,7 @@ pub fn run(options: &Options, target: &Target) -> Run {
         ("jobs", jobs.iter().map(|job| job.name()).collect::<Vec<_>>().join(",")),
         ("scale", options.scale.to_string()),
         (values::PARAMETER, options.values.to_string()),
-        ("duration", humantime::format_duration(options.duration).to_string()),
+        ("duration", duration_text(options.duration)),
         ("rate", quiet::CALLS_PER_S.to_string()),
     ];
     run.parameters = parameters.map(|(name, value)| (name.to_owned(), value)).into();

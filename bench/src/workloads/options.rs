@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, value_parser};
+use ringbolt_connect::quantity::duration_text;
 
 use crate::driver::pacing::{Pacing, WhenBehind};
 use crate::driver::{Estimate, KeyOptions};
@@ -138,14 +139,13 @@ impl LoadOptions {
 
     /// Describes the load for the report.
     pub fn parameters(&self, pacing: Pacing) -> impl Iterator<Item = (String, String)> {
-        let time = |time| humantime::format_duration(time).to_string();
         let all = [
             ("conns", Some(self.conns.to_string())),
             ("clients", Some(pacing.clients.to_string())),
             ("rate", pacing.rate.map(|rate| rate.to_string())),
             ("total", (pacing.total < u64::MAX).then(|| pacing.total.to_string())),
-            ("duration", pacing.duration.map(time)),
-            ("p99", self.sweep_p99().map(time)),
+            ("duration", pacing.duration.map(duration_text)),
+            ("p99", self.sweep_p99().map(duration_text)),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)))
     }

@@ -76,7 +76,7 @@ impl GoDuration {
 }
 
 /// Multiplies a decimal `number` by `scale`, truncating to whole nanoseconds.
-fn scaled(number: &str, scale: i64) -> Option<i128> {
+pub(crate) fn scaled(number: &str, scale: i64) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let whole: i128 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
     let mut total = whole.checked_mul(i128::from(scale))?;

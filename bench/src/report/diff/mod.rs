@@ -8,6 +8,8 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use ringbolt_connect::quantity::duration;
+
 use super::document::Document;
 use super::model::Better;
 use super::names::Names;
@@ -143,7 +145,9 @@ impl Comparison {
             .all(|it| it.parameter_names().next().is_some() || !it.complete().is_empty());
         for parameter in distinct(pair.iter().flat_map(|series| series.parameter_names())) {
             let [a, b] = pair.map(|it| it.parameter(parameter).unwrap_or_else(|| "not set".into()));
-            if have_run && a != b {
+            // Releases spell some durations differently, such as `1day` and `24h`.
+            let is_same = a == b || duration(&a).is_ok_and(|time| duration(&b) == Ok(time));
+            if have_run && !is_same {
                 let workload = pair[0].workload;
                 self.warnings.push(format!("{workload}: {parameter} is {a} in A and {b} in B"));
             }

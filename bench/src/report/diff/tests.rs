@@ -76,6 +76,12 @@ fn different_parameters_are_a_warning_and_different_workloads_an_error() {
     other.parameters.insert("clients".to_owned(), "8".to_owned());
     let comparison = compare(rounds(&[1000]), vec![other.clone()]).expect("compares");
     assert_eq!(comparison.warnings, ["put: clients is not set in A and 8 in B"]);
+    let lasting = |text: &str| {
+        let parameters = [("duration".to_owned(), text.to_owned())].into();
+        vec![Run { parameters, ..run("a", 0, 1000, 1000) }]
+    };
+    let warnings = |a, b| compare(lasting(a), lasting(b)).expect("compares").warnings.len();
+    assert_eq!([warnings("1day", "24h"), warnings("1day", "25h")], [0, 1]);
     other.workload = "range".to_owned();
     assert!(compare(rounds(&[1000]), vec![other]).is_err_and(|it| it.contains("range on a")));
 }

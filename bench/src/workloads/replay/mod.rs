@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::builder::{PathBufValueParser, TypedValueParser};
+use ringbolt_connect::quantity::duration_text;
 
 use crate::client::Target;
 use crate::driver::{Estimate, KeyOptions, Keys, check_interrupt, delete_prefix, float, pause};
@@ -244,14 +245,14 @@ impl Options {
     }
 
     fn parameters(&self, target: &Target) -> BTreeMap<String, String> {
-        let (goal, time) = (self.goal(), |time| humantime::format_duration(time).to_string());
+        let goal = self.goal();
         let all = [
             ("file", self.outline.path.file_name().map(|name| name.display().to_string())),
             ("speed", self.speed.or(goal.is_none().then_some(1.0)).map(|it| it.to_string())),
-            ("duration", Some(time(self.length()))),
+            ("duration", Some(duration_text(self.length()))),
             (values::PARAMETER, Some("as similar as recorded".to_owned())),
             ("apiservers", Some(self.apiservers(target).to_string())),
-            ("compaction-interval", Some(time(self.compaction_interval))),
+            ("compaction-interval", Some(duration_text(self.compaction_interval))),
             ("p99", goal.map(|(p99, _)| time(p99))),
             ("search-time", goal.map(|(_, limit)| time(limit))),
         ];

@@ -1,5 +1,7 @@
 //! The tables have every notation that a released flag takes.
 
+use std::time::Duration;
+
 use jiff::tz::TimeZone;
 
 use super::*;
@@ -9,22 +11,56 @@ fn durations_keep_the_meaning_of_each_released_notation() {
     let go = ["1h30m", "1.5h", "+90m", ".5h60m", "5400000000μs"]; // backup run, top, connections
     let words = ["90min", "1hour 30mins", "30m 1h", "0.0625d"]; // bench, tuning, connections
     let spans = ["1h, 30m", "1,5h", "90 minutes", "PT90M", "01:30:00"]; // --keep-log, --since
+    let typed = ["90 Min", "1.5H", " 1hr\u{a0}30mins\r", "5400000 millis", "0,0625 days"];
     for parse in [duration, duration_or_seconds] {
-        for text in go.iter().chain(&words).chain(&spans) {
+        for text in go.iter().chain(&words).chain(&spans).chain(&typed) {
             assert_eq!(parse(text), Ok(Duration::from_secs(5400)), "{text}");
         }
         assert_eq!(["0", "1w"].map(parse), [0, 604_800].map(Duration::from_secs).map(Ok));
         for text in ["", "-1", "-1s", "1s ago", "NaN", "1e30", "18446744073709551615s 1000ms"] {
             assert!(parse(text).is_err(), "{text}");
         }
+        for text in ["s", ".s", "1.2.3s", "1,000,000ms", "1h30", "P5M", &("9".repeat(30) + "s")] {
+            assert!(parse(text).is_err(), "{text}");
+        }
     }
-    for (text, ms, choice) in
-        [("8", 8000, "8m"), ("0.5", 500, "0.5s"), ("1M", 2_630_016_000, "1m ")]
-    {
+    for (text, ms, choice) in [("8", 8000, "8m"), ("0.5", 500, "0.5s")] {
         assert_eq!(duration_or_seconds(text), Ok(Duration::from_millis(ms)));
         assert!(duration(text).unwrap_err().contains(choice), "{text}");
     }
-    assert_eq!(duration("999999d"), Ok(DURATION_MAX));
+    assert_eq!(duration("999999d").map(|it| it.as_nanos()), Ok(i64::MAX as u128));
+}
+
+#[test]
+fn an_ambiguous_duration_is_refused_with_spellings_that_work() {
+    for (text, choices) in [
+        ("1M", [("1m", 60_000), ("1months", 2_630_016_000)]),
+        ("1H30M", [("1H30m", 5_400_000), ("1H30months", 78_904_080_000)]),
+        ("1:30", [("1h30m", 5_400_000), ("1m30s", 90_000)]),
+        ("1,500s", [("1500s", 1_500_000), ("1.500s", 1500)]),
+    ] {
+        for parse in [duration, duration_or_seconds] {
+            let advice = format!("? Write {} or {}", choices[0].0, choices[1].0);
+            assert!(parse(text).is_err_and(|error| error.ends_with(&advice)), "{text}");
+            for (choice, ms) in choices {
+                assert_eq!(parse(choice), Ok(Duration::from_millis(ms)), "{choice}");
+            }
+        }
+    }
+}
+
+#[test]
+fn printed_durations_are_read_back() {
+    for (text, ns) in [
+        ("0s", 0),
+        ("1m 30s 500ms 2us 3ns", 90_500_002_003),
+        ("1month 1day", 2_716_416_000_000_000),
+        ("1year 2months 3days 1h", 37_080_432_000_000_000),
+    ] {
+        let time = Duration::from_nanos(ns);
+        assert_eq!(duration(text), Ok(time), "as release 0.5.0 prints it: {text}");
+        assert_eq!(duration(&duration_text(time)), Ok(time));
+    }
 }
 
 #[test]
@@ -65,12 +101,5 @@ fn a_time_is_an_age_or_has_a_zone() {
     ] {
         assert!(read(text).unwrap_err().contains(choice), "{text}");
     }
-    assert!(age_or_time("08:00:00").unwrap() < time("7h").unwrap());
-}
-
-#[test]
-fn only_a_capital_m_that_means_months_gets_a_warning() {
-    let warning = r#"the M in "1h5M" means months; for minutes, write "1h5m""#;
-    assert_eq!(months_warning("1h5M").as_deref(), Some(warning));
-    assert_eq!(["5m", "5months", "PT5M", "5"].map(months_warning), [None, None, None, None]);
+    assert_eq!(read("00:10:00 ago"), read("10m"));
 }

@@ -5,7 +5,7 @@ use jiff::civil::{DateTime, Time};
 use jiff::fmt::strtime;
 use jiff::tz::TimeZone;
 
-use super::duration;
+use super::duration::{duration, with_units};
 
 const FORMS: &str = "give an age such as 10m, or a time with its zone such as \
                      2027-01-15T09:00:00+01:00 or '2027-01-15 08:00:00 UTC'";
@@ -22,12 +22,6 @@ const DATE_FORMATS: [&str; 5] = [
 /// `2027-01-15 08:00:00 UTC` or the output of `date`. Returns nanoseconds since 1970.
 pub fn time(text: &str) -> Result<u64, String> {
     time_at(text.trim(), Timestamp::now(), &TimeZone::system())
-}
-
-/// Like [`time`], but any text that is a valid duration is an age, even `08:00:00`. For the flags
-/// whose scripts may rely on that.
-pub fn age_or_time(text: &str) -> Result<u64, String> {
-    before(Timestamp::now(), text).or_else(|_| time(text))
 }
 
 pub(super) fn time_at(text: &str, now: Timestamp, local: &TimeZone) -> Result<u64, String> {
@@ -50,7 +44,7 @@ pub(super) fn time_at(text: &str, now: Timestamp, local: &TimeZone) -> Result<u6
              zone, or an age such as 10m"
         ));
     }
-    let is_age = !text.contains(['+', ':']) && super::with_units(text).is_some();
+    let is_age = !text.contains(['+', ':']) && with_units(text).is_some();
     if is_age { before(now, text) } else { Err(FORMS.into()) }
 }
 

@@ -12,6 +12,8 @@ use std::io::{self, ErrorKind, Write};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ringbolt_connect::quantity::duration_text;
+
 use super::format::Writer;
 use crate::client::{Purpose, TargetOptions};
 use crate::driver::catch_interrupts;
@@ -64,7 +66,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let (mut ms, mut revisions) = (0, (0, 0));
     let ending = source.list(arguments.list_rate, &mut encoder).and_then(|(keys, revision)| {
         let start_revision = source.revision(RECORD_OUTAGE_MAX)?;
-        let duration = humantime::format_duration(arguments.duration);
+        let duration = duration_text(arguments.duration);
         eprintln!("listed {keys} keys; recording for {duration}");
         let mut watch = Watch::new(revision, start_revision, arguments.duration);
         let ending = watch.run(&mut source, &mut encoder);
@@ -109,6 +111,5 @@ fn list_rate(text: &str) -> Result<u32, String> {
 
 fn duration(text: &str) -> Result<Duration, String> {
     let duration = Some(flags::positive_duration(text)?).filter(|it| *it <= RECORDING_TIME_MAX);
-    duration
-        .ok_or_else(|| format!("give at most {}", humantime::format_duration(RECORDING_TIME_MAX)))
+    duration.ok_or_else(|| format!("give at most {}", duration_text(RECORDING_TIME_MAX)))
 }
