@@ -64,7 +64,9 @@ pub const UNSENT_BYTES_MAX: usize = 256 << 20;
 pub const POLL_TIME_MAX: Duration = Duration::from_millis(50);
 /// The time between two readings of the store's size, which keep a run from exceeding the space
 /// quota. The size that etcd reports lags by its batch interval of 100 ms.
-pub const QUOTA_POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub const GUARD_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The longest time between two readings of a member's memory and disk, which others may fill too.
+pub const FULLNESS_AGE_MAX: Duration = Duration::from_secs(15);
 /// How long a run that ends early waits for the requests in flight.
 pub const DRAIN_TIME_MAX: Duration = Duration::from_secs(2);
 /// An open loop gives up if its backlog has grown in this many consecutive seconds in which the

@@ -203,6 +203,42 @@ check_failures() {
     ! has_keys || fail "the keys of a full store are left"
 }
 
+check_guard() { # check_guard RESOURCE MOUNTS [FLAG...]: a run spares a server that MOUNTS makes small
+    local resource=$1 mounts=$2
+    shift 2
+    printf '#!/bin/sh\nexec unshare -rm sh -ec '\''%s; exec "$@"'\'' - "%s" "$@"\n' "$mounts" "$OUR_SERVER" >"$WORK/confined"
+    chmod +x "$WORK/confined"
+    BIN=$WORK/confined start_server "small-$resource-$#" "$@"
+    bench 1 --endpoints "$ENDPOINT" put --val-size=100KB --clients=8 --duration=200s
+    says "stopped before it fills the $resource"
+    holds '.requests > 100 and .errors_by_status == {}'
+    ctl put other key >/dev/null || fail "the run has filled the server's $resource"
+    kill_server
+}
+
+check_guards() {
+    unshare -rm true 2>/dev/null || { not_checked "a small memory and disk, which need namespaces"; return; }
+    local memory="mount --bind $WORK/meminfo /proc/meminfo"
+    echo 'MemTotal: 131072 kB' >"$WORK/meminfo"
+    check_guard memory "$memory"
+    # With this flag, the endpoint serves no /metrics.
+    check_guard memory "$memory" --listen-client-http-urls="http://127.0.0.1:$((CLIENT_PORT + 2))"
+    mkdir "$WORK/disk"
+    check_guard disk "mount -t tmpfs -o size=100m none $WORK/disk" --data-dir="$WORK/disk/data"
+}
+
+check_soak_directory() { # a soak deletes its own directory after Ctrl-C, and nothing else
+    local directory=$WORK/soak
+    mkdir -p "$directory/ringbolt-bench.soak.0/other"
+    env --default-signal=INT "$BENCH" soak --ours "$OUR_SERVER" --directory "$directory" --port "$CLIENT_PORT" >"$WORK/out" 2>&1 &
+    LOAD_PID=$!
+    wait_for 30 "the server of the soak" curl -sf "http://$ENDPOINT/readyz"
+    kill -INT $LOAD_PID
+    await_load 130
+    [ "$(must find "$directory" -mindepth 1 -printf '%f ')" = 'ringbolt-bench.soak.0 other ' ] ||
+        fail "the soak has left its files, or deleted others"
+}
+
 check_tls_and_auth() { # check_tls_and_auth PRODUCT: with JWTs, which are longer than simple tokens
     local pki=$WORK/pki url=https://$ENDPOINT
     local tls=(--cacert "$pki/ca.crt" --cert "$pki/member.crt" --key "$pki/member.key")
@@ -396,6 +432,9 @@ for product in etcd ringbolt; do
     check_tls_and_auth $product
     echo "$product: the workloads, a replay, their cleanup, failures by status, TLS and auth"
 done
+check_guards
+check_soak_directory
+echo "a small memory, a small disk, and the directory of a soak"
 check_two_running_servers
 echo "two running servers, and load"
 start_server random

@@ -83,6 +83,7 @@ part_profiles() {
     expect 0 'Chose the profile cloud-volume: the storage is a virtual disk with a p99 of 6.8 ms' \
         advise --probe=tests/compat/probe1-bc0564b.json
     expect 0 'The probed machine has the RAM' plan --nodes=100 --pods=1000 --probe=tests/compat/probe1-bc0564b.json
+    expect 1 'would replace' plan --nodes=100 --pods=1000 --probe="$PROBE" --json="$PROBE"
     expect 1 'one of nvme' advise --probe="$PROBE" --profile=nvm
     expect 1 'not a valid probe' advise --probe="$WORK/m1.yaml"
     expect 2 'not in 1..' plan --nodes=0 --pods=0

@@ -24,6 +24,15 @@ impl Report {
         if self.json.as_deref().is_some_and(is_stdout) { Ok(()) } else { print(text) }
     }
 
+    /// Fails if `--json` names the file that the command reads.
+    pub fn spare(&self, input: &Path) -> Result<(), String> {
+        let output = self.json.as_deref().and_then(|path| path.canonicalize().ok());
+        if output.is_some() && output == input.canonicalize().ok() {
+            return Err(format!("--json would replace {}; give it another file", input.display()));
+        }
+        Ok(())
+    }
+
     /// Prints `text`, and writes `value` where `--json` says.
     pub fn publish(&self, text: &str, value: &impl Serialize) -> Result<(), String> {
         self.print(text)?;

@@ -9,7 +9,7 @@ use ringbolt_connect::quantity::duration_text;
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::client::{Purpose, Target, TargetOptions, method};
-use crate::driver::{Estimate, progress, quota, version};
+use crate::driver::{Estimate, guard, progress, version};
 use crate::limits::RESPONSE_S_MAX;
 use crate::load::kubernetes::{self, Background};
 use crate::load::workload::{KEYS, Workload, key};
@@ -70,7 +70,7 @@ pub struct Arguments {
 
 /// Fails, after it has printed the results, if a call has failed or an event is missing.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
-    super::workload::check_reports(&arguments.report)?;
+    arguments.report.check()?;
     let (shape, compacts) = (arguments.shape()?, arguments.compact_every.is_some());
     let purpose = Purpose::Load(&arguments.closest_workload(shape));
     let target = arguments.target.target(Duration::from_secs(RESPONSE_S_MAX), compacts, purpose)?;
@@ -80,7 +80,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     }
     Estimate::of_requests(arguments.time(), arguments.total, arguments.rate).announce("This run");
     let work = || send(arguments, shape, &target);
-    let sent = if arguments.workload.is_write() { quota::guarding(&target, work) } else { work() };
+    let sent = if arguments.workload.is_write() { guard::guarding(&target, work) } else { work() };
     let at_endpoint =
         |cause: &dyn std::fmt::Display| io::Error::other(format!("{endpoint}: {cause}"));
     let (run, lines, failure) = sent.map_err(|error| at_endpoint(&error))?;

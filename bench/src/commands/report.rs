@@ -19,7 +19,7 @@ pub struct Arguments {
 /// Prints the report and writes its files. It succeeds even if the saved run had failed.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
     let document = saved::read(&arguments.file).map_err(io::Error::other)?;
-    super::workload::check_reports(&arguments.report)?;
+    arguments.report.check()?;
     report::check_input(&arguments.file, arguments.report.paths())?;
     arguments.report.show(&document)
 }

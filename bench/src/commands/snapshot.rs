@@ -13,7 +13,7 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 use crate::client::{Connection, Endpoint};
 use crate::driver::messages::put;
-use crate::driver::{Estimate, float, progress};
+use crate::driver::{Estimate, catch_interrupts, float, killing_servers_on_interrupt, progress};
 use crate::flags;
 use crate::kube::replica_set;
 use crate::limits::{MEMBER_POLL_INTERVAL, SNAPSHOT_MEGABYTES_MAX};
@@ -26,6 +26,7 @@ use crate::measures::results::{Results, check_targets, cost, median, plain};
 use crate::report;
 use crate::report::model::Figure;
 use crate::server::Server;
+use crate::server::scratch::Scratch;
 use crate::values::{self, Kind};
 
 const SAVE: &str = "save:";
@@ -80,7 +81,7 @@ fn store_size(text: &str) -> Result<u64, String> {
 
 /// Measures every size and prints the report. What was measured is printed also after an error.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
-    super::workload::check_reports(&arguments.report)?;
+    arguments.report.check()?;
     arguments
         .sizes
         .iter()
@@ -90,7 +91,8 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     let steps = arguments.sizes.len() as u64 * 2 * u64::from(arguments.rounds);
     let (bar, mut results) = (progress::bar("snapshot", steps), Results::default());
     let measure = |size: &u64| measure_size(arguments, *size, &bar, &mut results);
-    let result = arguments.sizes.iter().try_for_each(measure);
+    catch_interrupts()?;
+    let result = killing_servers_on_interrupt(|| arguments.sizes.iter().try_for_each(measure));
     drop(bar);
     let mut report = results.into_report("etcd", "Ringbolt");
     for run in &mut report.runs {
@@ -117,7 +119,8 @@ fn measure_size(
     bar: &ProgressBar,
     results: &mut Results,
 ) -> io::Result<()> {
-    let directory = arguments.directory.join(format!("ringbolt-bench.{}", std::process::id()));
+    let scratch = Scratch::create(&arguments.directory)?;
+    let directory = scratch.path().join("m");
     let keys = megabytes * 1_000_000 / POD_BYTES as u64;
     for (binary, is_ours) in [(&arguments.ours, true), (&arguments.etcd, false)] {
         let mut server = Server::new(binary, &directory, arguments.port)?;

@@ -8,7 +8,7 @@ use crate::driver::{catch_interrupts, float};
 use crate::limits::STALL_TIME_DEFAULT;
 use crate::report;
 use crate::report::model::{Report, Run};
-use crate::workloads::{Workload, failure, replay};
+use crate::workloads::{Workload, failure};
 
 /// The flags that a workload has when it is not part of `compare`.
 #[derive(Clone, clap::Args)]
@@ -28,7 +28,7 @@ pub struct Options {
 
 /// Fails, after it has reported, if the run has ended early or a request has failed.
 pub fn run(workload: &Workload, options: &Options, compacts: bool) -> io::Result<()> {
-    check_reports(&options.report)?;
+    options.report.check()?;
     let target = options.target.target(STALL_TIME_DEFAULT, compacts, Purpose::Workload)?;
     workload.estimate().announce("This run");
     catch_interrupts()?;
@@ -59,14 +59,4 @@ fn script_lines(run: &Run, options: &Options) -> String {
         }
     }
     text
-}
-
-/// Fails if a report cannot be written, or would replace a recording.
-pub(super) fn check_reports(reports: &report::Options) -> io::Result<()> {
-    reports.check()?;
-    if let Some((flag, _)) = reports.paths().find(|(_, path)| replay::is_recording(path)) {
-        let text = format!("{flag}: it is a recording; give the report another name");
-        return Err(io::Error::other(text));
-    }
-    Ok(())
 }

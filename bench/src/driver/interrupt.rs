@@ -2,12 +2,14 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::limits::POLL_TIME_MAX;
+use crate::limits::{INTERRUPT_POLL_INTERVAL, POLL_TIME_MAX};
 
 /// The exit code after an interrupt, as a shell reports it.
 pub const INTERRUPTED: u8 = 130;
@@ -28,9 +30,9 @@ pub fn interrupted() -> bool {
     FLAG.load(Ordering::Relaxed)
 }
 
-/// Like [`interrupted`], as an error. Also fails once the quota has stopped the run.
+/// Like [`interrupted`], as an error. Also fails once the guard has stopped the run.
 pub fn check_interrupt() -> io::Result<()> {
-    if interrupted() { Err(io::Error::other("interrupted")) } else { super::quota::check() }
+    if interrupted() { Err(io::Error::other("interrupted")) } else { super::guard::check() }
 }
 
 /// Sleeps, and fails after an interrupt.
@@ -41,4 +43,31 @@ pub fn pause(time: Duration) -> io::Result<()> {
         std::thread::sleep(left.min(POLL_TIME_MAX));
     }
     Ok(())
+}
+
+/// Runs `measure`, and kills its servers on Ctrl-C. The measures do not check for an interrupt
+/// themselves, but without their servers they fail, and clean up.
+pub fn killing_servers_on_interrupt<T>(measure: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+    let (done, is_done) = mpsc::channel::<()>();
+    let outcome = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while is_done.recv_timeout(INTERRUPT_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if interrupted() {
+                    kill_children();
+                }
+            }
+        });
+        let _ends_the_thread = done;
+        measure()
+    });
+    if interrupted() { Err(io::Error::other("interrupted")) } else { outcome }
+}
+
+/// Kills the children of the main thread, which starts all servers.
+fn kill_children() {
+    let path = format!("/proc/self/task/{}/children", std::process::id());
+    let text = std::fs::read_to_string(path).unwrap_or_default();
+    for child in text.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)) {
+        let _has_ended = kill_process(child, Signal::KILL);
+    }
 }

@@ -3,6 +3,7 @@
 
 mod bracket;
 mod estimate;
+pub mod guard;
 mod interrupt;
 mod keys;
 pub mod messages;
@@ -10,7 +11,6 @@ mod pacer;
 pub mod pacing;
 mod pool;
 pub mod progress;
-pub mod quota;
 mod recorder;
 mod scheduling;
 mod stages;
@@ -18,7 +18,10 @@ mod usage;
 
 pub use bracket::Bracket;
 pub use estimate::Estimate;
-pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted, pause};
+pub use interrupt::{
+    INTERRUPTED, catch_interrupts, check_interrupt, interrupted, killing_servers_on_interrupt,
+    pause,
+};
 pub use keys::{KeyOptions, Keys, delete_prefix, prefix_end};
 pub use pacer::Pacer;
 pub use pool::{Pool, PreciseTimers, Reply, Stream, call_all};

@@ -17,7 +17,7 @@ use rustix::io::Errno;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::{current_timer_slack, set_current_timer_slack};
 
-use super::quota;
+use super::guard;
 use crate::client::{
     Code, Connection, Endpoint, Response, Status, Target, Token, header_block, method,
 };
@@ -40,7 +40,7 @@ pub struct Pool<T> {
     dirty: Vec<usize>,
     /// One for each of the target's endpoints.
     loads: Vec<Load>,
-    meter: quota::Meter,
+    meter: guard::Meter,
     token: Token,
     is_renewing_token: bool,
     /// When a connection last received bytes, even of an incomplete response.
@@ -171,7 +171,7 @@ impl<T: Copy> Pool<T> {
             reads_max: usize::MAX,
             links,
             dirty: Vec::new(),
-            meter: quota::Meter::default(),
+            meter: guard::Meter::default(),
             token: Token::default(),
             is_renewing_token: false,
             last_input: Instant::now(),
@@ -209,13 +209,13 @@ impl<T: Copy> Pool<T> {
         self.reads_max = 1;
     }
 
-    /// Returns false if another call would only add to what waits in the client, or if the quota
+    /// Returns false if another call would only add to what waits in the client, or if the guard
     /// has stopped the run.
     pub fn has_room(&self, connection: usize) -> bool {
         let link = &self.links[connection];
         link.pending.len() < link.connection.streams_max()
             && link.connection.unsent_bytes() <= UNSENT_BYTES_MAX / self.links.len()
-            && !quota::has_stopped()
+            && !guard::has_stopped()
     }
 
     /// Queues a unary call, which the next [`Pool::poll`] sends. The caller limits their number.
@@ -229,7 +229,7 @@ impl<T: Copy> Pool<T> {
         }
         load.calls += 1;
         link.calls += 1;
-        // The quota guard has refused this call. It still counts as unanswered, so the caller waits
+        // The guard has refused this call. It still counts as unanswered, so the caller waits
         // for it and then finds that the run has stopped.
         if is_withheld {
             return;

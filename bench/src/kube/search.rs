@@ -12,7 +12,7 @@ use super::requests::Registry;
 use super::traffic::{Trial, WATCH_LAG, WRITE, revision};
 use super::trial::{self, Plan};
 use crate::client::{Status, Target, method};
-use crate::driver::quota::FILL_SHARE_MAX;
+use crate::driver::guard::FILL_SHARE_MAX;
 use crate::driver::{Bracket, STORE_FULL, check_interrupt, float, pause, whole};
 use crate::limits::{KUBE_COMPACTION_TIME_MAX, KUBE_NODES_MAX, KUBE_SETTLE_TIME};
 use crate::report::model::{Better, Figure, RAISE_P99, Run, Step};

@@ -15,7 +15,7 @@ use super::objects::{Objects, Outcome, Resource, Verb, Write};
 use super::requests::{Registry, outcome, transaction};
 use crate::client::{Code, Status, method};
 use crate::driver::Reply;
-use crate::driver::quota;
+use crate::driver::guard;
 use crate::limits::POLL_TIME_MAX;
 
 /// The state of all writes of a run.
@@ -54,7 +54,7 @@ impl Writer {
 
     /// Queues writes until `calls_max` calls are in flight.
     pub fn send(&mut self, apiservers: &mut Apiservers, calls_max: usize, now: Instant) {
-        while apiservers.pool.calls() < calls_max && !quota::has_stopped() {
+        while apiservers.pool.calls() < calls_max && !guard::has_stopped() {
             let waiting = if self.is_granting { None } else { self.unleased.pop_front() };
             let next = waiting.map(|write| (write, 0)).or_else(|| self.objects.take_ready());
             let Some((write, revision)) = next else { return };
@@ -70,7 +70,7 @@ impl Writer {
             };
             let added =
                 i64::from(write.verb == Verb::Create) - i64::from(write.verb == Verb::Delete);
-            quota::reserve_removal(&key, added);
+            guard::reserve_removal(&key, added);
             self.sent_bytes += (key.len() + value.len()) as u64;
             let put = PutRequest { key, value, lease, ..PutRequest::default() };
             let connection = apiservers.connection_of(write.object);

@@ -8,8 +8,8 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{RangeRequest, TxnResponse, response_op};
 
 use crate::client::method;
+use crate::driver::guard;
 use crate::driver::messages::{PREFIX, compare_and_put, put};
-use crate::driver::quota;
 
 /// The type of request that a load sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -88,7 +88,7 @@ impl Workload {
         match self {
             Workload::Put => {
                 let key = key(number % KEYS);
-                quota::reserve_removal(key.as_bytes(), i64::from(number < KEYS));
+                guard::reserve_removal(key.as_bytes(), i64::from(number < KEYS));
                 let value = value(&key);
                 put(key, &value).encode_raw(message);
             }
@@ -102,7 +102,7 @@ impl Workload {
             }
             Workload::Create => {
                 let key = format!("{PREFIX}create/{number}");
-                quota::reserve_removal(key.as_bytes(), 1);
+                guard::reserve_removal(key.as_bytes(), 1);
                 txn(key, 0).encode_raw(message);
             }
             Workload::Update => txn(key(owned.slot), owned.revision).encode_raw(message),

@@ -2,13 +2,15 @@
 //! of it and a failure leaves the previous report.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::Access;
 
 /// The length of a chain of symbolic links at which Linux gives up too.
 const LINKS_MAX: usize = 40;
+/// How much of a file is read to tell what it holds.
+const HEAD_BYTES: u64 = 512;
 
 /// What a path leads to.
 enum Destination {
@@ -42,10 +44,24 @@ pub fn check(path: &Path) -> io::Result<PathBuf> {
             if file.exists() {
                 rustix::fs::access(&file, Access::WRITE_OK)?;
             }
+            // Every report is text, so this cannot be an earlier one.
+            if head(&file).contains(&0) {
+                let text = "it is a recording or another binary file; give the report another name";
+                return Err(io::Error::other(text));
+            }
             fs::remove_file(create_beside(&file)?.0)?;
             Ok(file)
         }
     }
+}
+
+/// Returns the first bytes of a regular file, or none if they cannot be read.
+pub fn head(file: &Path) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    if file.is_file() {
+        drop(File::open(file).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut bytes)));
+    }
+    bytes
 }
 
 /// Writes the content to the path.

@@ -8,6 +8,7 @@ use super::document::Document;
 use super::files;
 use super::rounds::{Series, distinct};
 
+const HEADER: &str = "       Value     Percentile TotalCount 1/(1-Percentile)\n\n";
 /// Lines per halving of the distance to 100 %, as in HdrHistogram's own output.
 const TICKS_PER_HALF: u32 = 5;
 /// The longest part that is added to the name of a file.
@@ -28,7 +29,8 @@ pub fn render(document: &Document, path: &Path) -> Vec<(PathBuf, String)> {
             if all.len() > 1 {
                 parts.insert(0, series.server);
             }
-            let is_free = |name: &PathBuf| out.iter().all(|(taken, _)| taken != name);
+            let is_free =
+                |name: &PathBuf| out.iter().all(|(taken, _)| taken != name) && !is_foreign(name);
             let name = match (index, position) {
                 (0, 0) => Some(path.to_owned()),
                 _ => (1..).map(|copy| sibling(path, &parts.join(" "), copy)).find(is_free),
@@ -45,6 +47,12 @@ pub fn render(document: &Document, path: &Path) -> Vec<(PathBuf, String)> {
     out
 }
 
+/// Whether a file exists that is no earlier distribution. The user has not named the files beside
+/// `path`, so such a file must stay.
+fn is_foreign(file: &Path) -> bool {
+    file.symlink_metadata().is_ok() && !files::head(file).starts_with(HEADER.as_bytes())
+}
+
 /// Inserts the letters and digits of `name` before the extension, and `copy` unless it is 1.
 fn sibling(path: &Path, name: &str, copy: usize) -> PathBuf {
     let words = name.split(|it: char| !it.is_ascii_alphanumeric()).filter(|it| !it.is_empty());
@@ -58,7 +66,7 @@ fn sibling(path: &Path, name: &str, copy: usize) -> PathBuf {
 
 /// Without a success there is only the header.
 fn distribution(histogram: Option<&Histogram<u64>>) -> String {
-    let mut out = "       Value     Percentile TotalCount 1/(1-Percentile)\n\n".to_owned();
+    let mut out = HEADER.to_owned();
     let Some(histogram) = histogram.filter(|histogram| !histogram.is_empty()) else { return out };
     let mut total = 0;
     for step in histogram.iter_quantiles(TICKS_PER_HALF) {

@@ -174,6 +174,16 @@ impl PageOptions {
     }
 }
 
+/// Like [`Options::check`], for a command whose only file is a plot.
+pub fn check_plot(path: &Path) -> io::Result<()> {
+    Options { plot: Some(path.to_owned()), ..Options::default() }.check()
+}
+
+/// Writes the plot of such a command.
+pub fn write_plot(path: &Path, svg: String) -> io::Result<()> {
+    write_all(Ok(()), vec![("--plot", path.to_owned(), Ok(svg))])
+}
+
 /// Fails if a file cannot be written, or if two flags name the same file.
 fn check_outputs<'a>(paths: impl Iterator<Item = (&'static str, &'a Path)>) -> io::Result<()> {
     let mut seen: Vec<(&str, PathBuf)> = Vec::new();

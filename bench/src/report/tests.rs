@@ -136,6 +136,25 @@ fn hgrm_merges_rounds_and_gives_each_server_a_safe_name() {
 }
 
 #[test]
+fn a_report_replaces_neither_a_binary_file_nor_a_file_that_the_user_has_not_named() {
+    let directory = directory("report-foreign");
+    let [snapshot, first, notes, second] =
+        ["snapshot.db", "out.txt", "out.b-put.txt", "out.b-put.2.txt"].map(|it| directory.join(it));
+    std::fs::write(&snapshot, [0; 16]).expect("written");
+    let options = Options { json: Some(snapshot), ..Options::default() };
+    assert!(options.check().is_err_and(|error| error.to_string().contains("binary file")));
+
+    std::fs::write(&notes, "notes").expect("written");
+    let document = document(vec![run("a", 0, 1000, 1000), run("b", 0, 1000, 1000)]);
+    for _repeated in 0..2 {
+        let files = hgrm::render(&document, &first);
+        assert!(files.iter().map(|(path, _)| path).eq([&first, &second]));
+        files.iter().for_each(|(path, text)| std::fs::write(path, text).expect("written"));
+    }
+    std::fs::remove_dir_all(directory).expect("removes");
+}
+
+#[test]
 fn a_file_that_fails_does_not_stop_the_others_and_links_stay() {
     let directory = directory("report-files");
     let link = directory.join("link.csv");

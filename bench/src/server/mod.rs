@@ -84,7 +84,8 @@ pub struct Server {
 }
 
 impl Server {
-    /// Prepares a server without starting it. `directory` is deleted and recreated.
+    /// Prepares a server without starting it. `directory` is deleted and recreated, so it must lie
+    /// in a [`scratch::Scratch`].
     pub fn new(binary: &Path, directory: &Path, port: u16) -> io::Result<Server> {
         let binary = locate(binary)?;
         let _ = std::fs::remove_dir_all(directory);

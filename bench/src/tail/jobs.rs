@@ -15,7 +15,7 @@ use super::bulk;
 use super::store::{Group, Store};
 use crate::client::{Connection, method};
 use crate::driver::messages::put;
-use crate::driver::{check_interrupt, pause, prefix_end, quota};
+use crate::driver::{check_interrupt, guard, pause, prefix_end};
 use crate::load::disturbance::{STALLED, WATCHED_BYTES, save_snapshot, stall_watchers};
 use crate::values::random;
 
@@ -190,7 +190,7 @@ fn marker(store: &Store) -> String {
 /// Writes the [`marker`] key, and returns the revision of that write.
 fn write_marker(store: &Store, connection: &mut Connection) -> io::Result<i64> {
     let request = put(marker(store), &random(WATCHED_BYTES));
-    quota::Meter::default().charge(method::PUT, request.key.len() + WATCHED_BYTES, 0)?;
+    guard::Meter::default().charge(method::PUT, request.key.len() + WATCHED_BYTES, 0)?;
     let response: PutResponse = connection.request(method::PUT, &request)?;
     Ok(response.header.map_or(0, |header| header.revision))
 }

@@ -11,7 +11,7 @@ use ringbolt_proto::etcdserverpb::{
 use super::bulk;
 use crate::client::{Target, method};
 use crate::driver::messages::put;
-use crate::driver::{float, quota, whole};
+use crate::driver::{float, guard, whole};
 use crate::kube::replica_set;
 use crate::limits::{BULK_KEYS_PER_TXN, TAIL_FILL_CLIENTS, TAIL_FILL_PASSES_MAX};
 use crate::values::{self, Kind};
@@ -113,7 +113,7 @@ impl Store {
     /// a leader its term.
     fn fill_group(&self, group: Group) -> io::Result<()> {
         let count = self.count(group);
-        quota::reserve_removal(self.key(group, 0).as_bytes(), count.cast_signed());
+        guard::reserve_removal(self.key(group, 0).as_bytes(), count.cast_signed());
         let mut firsts: Vec<u64> = (0..count).step_by(BULK_KEYS_PER_TXN).collect();
         let mut outcome = bulk::Outcome::default();
         for _ in 0..TAIL_FILL_PASSES_MAX {

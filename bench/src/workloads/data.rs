@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::client::{Target, method};
 use crate::driver::messages::compare_and_put;
-use crate::driver::{Keys, call_all, check_interrupt, quota};
+use crate::driver::{Keys, call_all, check_interrupt, guard};
 use crate::flags;
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::values::Kind;
@@ -121,7 +121,7 @@ impl Data {
     pub fn put(&mut self, number: u64) -> PutRequest {
         let key = self.key(number);
         self.puts += 1;
-        quota::reserve_removal(&key, i64::from(self.puts <= self.count));
+        guard::reserve_removal(&key, i64::from(self.puts <= self.count));
         let value = self.values.value(&key, self.value_bytes);
         PutRequest { key, value, ..PutRequest::default() }
     }

@@ -21,7 +21,7 @@ use serde::Serialize;
 
 use crate::client::Target;
 use crate::driver::pacing::{self, Requests, Tag};
-use crate::driver::{Estimate, Keys, Pool, quota};
+use crate::driver::{Estimate, Keys, Pool, guard};
 use crate::kube;
 use crate::report::model::Run;
 use crate::server::shortage;
@@ -100,13 +100,13 @@ impl Workload {
         }
     }
 
-    /// Like [`Workload::run`], on a server that the user runs. It keeps within the store's quota.
+    /// Like [`Workload::run`], on a server that the user runs. It does not fill that server.
     pub fn run_guarded(&self, target: &Target) -> Run {
         let mut target = target.clone();
         shortage::watch_if_local(&mut target);
         match self {
             Workload::Range(_) => self.run(&target),
-            _ => quota::guarding(&target, || self.run(&target)),
+            _ => guard::guarding(&target, || self.run(&target)),
         }
     }
 

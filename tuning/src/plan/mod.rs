@@ -111,6 +111,7 @@ struct KeyspaceAdvice {
 
 /// Calculates and reports the plan.
 pub fn run(options: &Options) -> Result<(), String> {
+    options.probe.iter().try_for_each(|input| options.report.spare(input))?;
     let probe = options.probe.as_deref().map(Probe::read).transpose()?;
     let Options { nodes, pods, pod_churn, compaction_interval, whole_values, .. } = *options;
     let members = options.members.unwrap_or(recommended_members(nodes));

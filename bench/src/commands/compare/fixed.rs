@@ -1,14 +1,10 @@
 //! Runs the fixed measures of etcd and Ringbolt, and publishes their figures.
 
 use std::io;
-use std::sync::mpsc::{self, RecvTimeoutError};
-
-use rustix::process::{Pid, Signal, kill_process};
 
 use super::options::Arguments;
 use super::plan::program;
-use crate::driver::interrupted;
-use crate::limits::INTERRUPT_POLL_INTERVAL;
+use crate::driver::killing_servers_on_interrupt;
 use crate::measures::results::{Results, check_targets};
 use crate::measures::setup::Setup;
 use crate::measures::{cluster, one_member, security};
@@ -55,7 +51,6 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
             Members::Three => cluster::run(&setup, &mut results),
         }
     });
-    let outcome = if interrupted() { Err(io::Error::other("interrupted")) } else { outcome };
     // The labels leave out the fsync mode. A row that uses another mode says so in its name.
     let label = |product| format!("{product}, {members}");
     let mut report = results.into_report(&label(Product::Etcd), &label(Product::Ringbolt));
@@ -74,31 +69,5 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     match (options.report.publish(&report), outcome) {
         (Err(first), Err(second)) => Err(io::Error::other(format!("{first}; {second}"))),
         (written, outcome) => written.and(outcome),
-    }
-}
-
-/// Runs `measure`, and kills its servers on Ctrl-C. The measures do not check for an interrupt
-/// themselves, but without their servers they fail, and clean up.
-fn killing_servers_on_interrupt<T>(measure: impl FnOnce() -> T) -> T {
-    let (done, is_done) = mpsc::channel::<()>();
-    std::thread::scope(|scope| {
-        scope.spawn(move || {
-            while is_done.recv_timeout(INTERRUPT_POLL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-                if interrupted() {
-                    kill_children();
-                }
-            }
-        });
-        let _ends_the_thread = done;
-        measure()
-    })
-}
-
-/// Kills the children of the main thread, which starts all servers.
-fn kill_children() {
-    let path = format!("/proc/self/task/{}/children", std::process::id());
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    for child in text.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)) {
-        let _has_ended = kill_process(child, Signal::KILL);
     }
 }

@@ -25,7 +25,7 @@ const UNEQUAL_RATES_NOTE: &str = "in a closed loop or a search, each server's la
 
 /// Runs the comparison and publishes its report, also after a failure or Ctrl-C.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
-    super::workload::check_reports(&arguments.options.report)?;
+    arguments.options.report.check()?;
     catch_interrupts()?;
     if arguments.is_fixed() { fixed::run(arguments) } else { rounds::run(arguments) }
 }

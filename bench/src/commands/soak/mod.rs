@@ -14,7 +14,7 @@ mod speed;
 mod verdict;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -23,17 +23,19 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, StatusRequest, StatusRespo
 
 use crate::client::{Connection, header_block};
 use crate::driver::pacing::{Loop, Pacing, Tag, WhenBehind};
-use crate::driver::{Estimate, Pool, float, progress, whole};
+use crate::driver::{
+    Estimate, Pool, catch_interrupts, float, killing_servers_on_interrupt, progress, whole,
+};
 use crate::flags;
 use crate::limits::{
     SOAK_CATCH_UP, SOAK_CLOSED_IN_FLIGHT, SOAK_CONNECTIONS, SOAK_ERRORS_SHOWN_MAX,
     SOAK_OPEN_IN_FLIGHT, SOAK_SLEEP_MIN, SOAK_WARM_UP, SOAK_WINDOW_S_MIN,
 };
 use crate::load::fill::fill;
-use crate::report::notes_table;
-use crate::report::plot::warn_unless_svg;
 use crate::report::text::{latency, wrap};
+use crate::report::{self, notes_table};
 use crate::server::cluster::{Cluster, Layout, Members};
+use crate::server::scratch::Scratch;
 use crate::server::{Profile, Server};
 use crate::values::Kind;
 use clients::{Clients, Stats};
@@ -106,12 +108,19 @@ pub struct Arguments {
 /// # Errors
 /// The run was aborted, or a check failed.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
+    arguments.plot.as_deref().map_or(Ok(()), report::check_plot)?;
     let measuring = Estimate::seconds(arguments.capacity_seconds + 60 * arguments.minutes);
     (Estimate::exactly(SOAK_WARM_UP) + measuring).announce("The soak test");
+    catch_interrupts()?;
+    let scratch = Scratch::create(&arguments.directory)?;
+    killing_servers_on_interrupt(|| run_in(scratch.path(), arguments))
+}
+
+fn run_in(directory: &Path, arguments: &Arguments) -> io::Result<()> {
     let mut cluster = Cluster::spawn(Layout {
         disks: Vec::new(),
         binary: arguments.ours.clone(),
-        directory: arguments.directory.join("ringbolt-bench.soak"),
+        directory: directory.join("m"),
         port: arguments.port,
         members: arguments.members.count(),
         has_tls: false,
@@ -158,8 +167,7 @@ fn soak(members: &[Server], arguments: &Arguments) -> io::Result<Vec<Check>> {
         print!("{}", wrap(&check.line(), "  "));
     }
     if let Some(path) = &arguments.plot {
-        std::fs::write(path, plot::draw(&run.samples))?;
-        warn_unless_svg(path);
+        report::write_plot(path, plot::draw(&run.samples))?;
         println!("plot: {}", path.display());
     }
     print!("\n{}", wrap(&verdict::conclusion(&checks, rate, arguments.minutes), ""));

@@ -17,7 +17,6 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,11 +85,6 @@ struct Replay<'a> {
     stored: Option<(Keys, Vec<i64>)>,
 }
 
-/// Returns true if the file begins like a recording that this program can play.
-pub fn is_recording(path: &Path) -> bool {
-    format::Reader::open(path, None).is_ok()
-}
-
 /// Prepares, measures and cleans up. A failure is in [`Run::error`], with the figures so far.
 pub fn run(options: &Options, target: &Target) -> Run {
     let mut replay = Replay { options, target, stored: None };
@@ -143,7 +137,7 @@ impl Replay<'_> {
             interval.map(|it| it.div_f64(speed).max(REPLAY_COMPACTION_INTERVAL_MIN));
         if !target.is_own {
             let interval_s = compaction_interval.map(|it| it.as_secs_f64() * speed);
-            crate::driver::quota::require(quota::stored_bytes(
+            crate::driver::guard::require(quota::stored_bytes(
                 outline,
                 options.length(),
                 interval_s,
@@ -253,8 +247,8 @@ impl Options {
             (values::PARAMETER, Some("as similar as recorded".to_owned())),
             ("apiservers", Some(self.apiservers(target).to_string())),
             ("compaction-interval", Some(duration_text(self.compaction_interval))),
-            ("p99", goal.map(|(p99, _)| time(p99))),
-            ("search-time", goal.map(|(_, limit)| time(limit))),
+            ("p99", goal.map(|(p99, _)| duration_text(p99))),
+            ("search-time", goal.map(|(_, limit)| duration_text(limit))),
         ];
         all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
     }
