@@ -160,6 +160,8 @@ def choose_flags(rng: random.Random, command: Command, root: str) -> None:
         command.exceptions = [root + rng.choice(["a", "a/", "a/1", "b/", "c"])]
     chances = {"--overwrite": 0.4, "--delete-new": 0.4, "--skip-leased": 0.2, "--force": 0.2}
     command.switches = [flag for flag, chance in chances.items() if rng.random() < chance]
+    if "--skip-leased" not in command.switches and rng.random() < 0.3:
+        command.switches.append("--include-leased")
 
 
 def refusal(command: Command, history: History) -> str | None:
@@ -192,13 +194,18 @@ def predict(command: Command, history: History) -> tuple[str, State, Counter[str
         flag = "--delete-new" if old is None else "--overwrite" if new else None
         if old == new:
             continue
-        if "--skip-leased" in command.switches and any(it and it[1] for it in (old, new)):
+        is_leased = any(it and it[1] for it in (old, new))
+        if is_leased and "--skip-leased" in command.switches:
             kept["--skip-leased"] += 1
         elif flag and flag not in command.switches:
             kept[flag] += 1
+        elif old and old[1] not in (0, history.lease):
+            continue
+        elif is_leased and key not in command.keys and "--include-leased" not in command.switches:
+            kept["--include-leased"] += 1
         elif old is None:
             del after[key]
-        elif old[1] in (0, history.lease):
+        else:
             after[key] = old
     if any(after.get(key) != target.get(key) for key in filter(command.selects, command.keys)):
         return "named key", after, kept

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # `ringbolt-admin revert` without a control plane. The suite `undelete` has one.
-#   revert.sh [PART...]   default: all; the quick tier has the first seven
+#   revert.sh [PART...]   default: all; the quick tier has the first ten
 # A part whose name ends in -etcd runs on etcd.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-25600}
@@ -14,8 +14,8 @@ source tests/lib/pki.sh
 source tests/lib/secured.sh
 
 if [ $# != 1 ]; then
-    PARTS=(history-etcd harm concurrent sources random rollout edits)
-    is_quick || PARTS+=(history harm-etcd concurrent-etcd edits-etcd sizes sizes-etcd million)
+    PARTS=(history-etcd harm concurrent sources random rollout edits twins leases undo)
+    is_quick || PARTS+=(history harm-etcd concurrent-etcd edits-etcd twins-etcd leases-etcd sizes sizes-etcd million)
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
     exit
@@ -57,7 +57,7 @@ part_history() {
     alive=$(new_lease) ended=$(new_lease)
     write 'put a/changed 1' 'put a/gone hidden' 'put a/same 1' 'put b 1' \
         "put a/leased 1 --lease=$alive" "put a/expired 1 --lease=$ended"
-    old=(--prefix=a/ --to-revision="$(revision_of 1)")
+    old=(--prefix=a/ --include-leased --to-revision="$(revision_of 1)")
     at 1 lease revoke "$ended" >/dev/null
     write 'put a/changed 2' 'del a/gone' 'del a/leased' 'put a/new 2' 'del b'
 
@@ -124,7 +124,7 @@ check_locks() {
     write "put l/lock/$second 2 --lease=$second" "put l/node/$((0x$second)) 2 --lease=$second"
     revert "${old[@]}" --skip-leased
     expect_keys l/ "l/lock/$second 2 l/node/$((0x$second)) 2 l/setting 1"
-    revert "${old[@]}"
+    revert "${old[@]}" --include-leased
     has_printed 'l/ \(leased\) +1 +0 +0 +0 +3'
     expect_keys l/ "l/lock/$second 2 l/node/$((0x$second)) 2 l/service 1 l/setting 1"
     refuses 'locks and elections, which are never written' "${old[@]:0:3}" --key="l/lock/$second"
@@ -218,7 +218,7 @@ part_concurrent() {
     long=$(printf %020000d 0) lease=$(new_lease)
     write "put k/"{100..199}" 1" 'put k/changed 1' "put k/leased 1 --lease=$lease"
     write "put k/0$long"{10..69}" 1"
-    old=(--prefix=k/ --to-revision="$(revision_of 1)" --overwrite --delete-new --apply)
+    old=(--prefix=k/ --to-revision="$(revision_of 1)" --overwrite --delete-new --include-leased --apply)
     write 'del k/ --prefix'
     write 'put k/changed 2' 'put k/new 2'
     exec 3< <(exec "${REVERT[@]}" "${old[@]}" --list 2>"$WORK/output")
@@ -359,9 +359,10 @@ part_sources() {
     revert "${backup[@]}" --to-time="$(grep -oP -e '--to-time \K\S+Z' "$WORK/output")" --apply
     has_printed ' --apply --to-revision=2 --undo='
     expect_keys '' 'a 1 b 2'
-    revert "${snapshot[@]}" --overwrite --apply
+    refuses 'none of the compared keys is unchanged' "${snapshot[@]}" --overwrite
+    revert "${snapshot[@]}" --overwrite --allow-other-cluster --apply
     expect_keys '' 'a 2 b 2'
-    revert "${snapshot[@]}" --to-revision=2 --overwrite --apply
+    revert "${snapshot[@]}" --to-revision=2 --overwrite --allow-other-cluster --apply
     expect_keys '' 'a 1 b 2'
     refuses 'holds revision 3' "${backup[@]}" --to-revision=3
     refuses 'in the future' "${snapshot[@]}" --to-revision=4
@@ -376,13 +377,134 @@ part_sources() {
     echo "for a snapshot from after the accident, the last line is the command that restores the keys"
 
     start_anew
-    refuses 'the key x has another past' "${backup[@]}" --to-revision=2
+    refuses 'its history id is' "${backup[@]}" --to-revision=2
+    refuses 'the key x has another past' "${snapshot[@]}" --to-revision=2
     start_anew --initial-cluster-token=other
     refuses 'its cluster id is' "${backup[@]}" --to-revision=2
     refuses "none of this cluster's members" "${snapshot[@]}"
     revert "${backup[@]}" --to-revision=2 --allow-other-cluster --apply
     expect_keys a 'a 1'
     echo "those of another cluster are refused, even with the same ids"
+}
+
+back_up() { "$ADMIN" backup run --once --endpoints="$(client_url 1)" --to="$1" >"$WORK/output" 2>&1 || fail "no backup"; }
+
+# Only Ringbolt has a history id, and tells it only to root.
+check_history_ids() {
+    local backup=(--prefix=t/ --from="$WORK/store") undo
+    refuses 'its history id is' "${backup[@]}"
+    refuses 'its history id is' "${backup[@]}" --to-revision=3
+    has_printed '--from: +revision 3, 2 keys, saved at 2'
+    cp -r "$WORK/store" "$WORK/shared"
+    back_up "$WORK/shared"
+    refuses 'its history id is' --prefix=t/ --from="$WORK/shared" --to-revision=3
+    has_printed "own history has revision $(revision_of 1), [0-9]+ keys, saved at .* give --to-revision $(revision_of 1) "
+
+    kill_members 1
+    rm -r "$WORK/m1/data"
+    "$ADMIN" backup restore --from="$WORK/store" --to-revision=3 --data-dir="$WORK/m1/data" --name=m1 \
+        --initial-cluster="$(initial_cluster 1)" --initial-advertise-peer-urls="$(peer_url 1)" >/dev/null 2>&1
+    start_cluster 1
+    write 'del t/database'
+    changes --prefix=t/
+    has_printed "^Revision $(revision_of 1): 1 key deleted"
+    refuses 'If this cluster was restored' "${backup[@]}" --to-revision=3
+    revert "${backup[@]}" --to-revision=3 --allow-other-cluster --apply
+    expect_keys t/ 't/database test'
+    eval "$(undo_command)" >/dev/null
+    write 'del x'
+    back_up "$WORK/store"
+    revert --key=x --from="$WORK/store" --to-revision=2 --allow-other-cluster --apply
+    expect_keys x 'x 1'
+    echo "a restored cluster takes its older backups with the flag that the refusal names"
+
+    start_anew
+    write 'del x'
+    revert --key=x --to-revision=2 --apply
+    undo=$(undo_command)
+    start_anew
+    write 'del x'
+    write 'put x 1'
+    fails_with 'no revert of this cluster' eval "$undo"
+    launch 2 --name=m1 --initial-advertise-peer-urls="$(peer_url 1)" --initial-cluster="$(initial_cluster 1)"
+    await_ready 2
+    refuses 'are two clusters' --key=x --to-revision=2 --endpoints="$(client_url 2)"
+    echo "an undo and --endpoints tell such clusters apart too"
+}
+
+# A test cluster and a production cluster that were started with the same flags have the same ids.
+part_twins() {
+    local snapshot=(--prefix=t/ --from="$WORK/test.db")
+    start_cluster 1
+    write 'put x 1'
+    write 'put t/database test'
+    at 1 snapshot save "$WORK/test.db" >/dev/null 2>&1
+    [ "$BIN" = "$PEERS_DIR/bin/etcd" ] || back_up "$WORK/store"
+
+    kill_members 1
+    rm -r "$WORK/m1/data"
+    start_cluster 1
+    write 'put x 1'
+    write 'put x 1'
+    refuses 'the key x has another past' "${snapshot[@]}"
+    write 'del x'
+    write 'put t/database production' 'put t/other 1' 'put y 1'
+    at 1 snapshot save "$WORK/own.db" >/dev/null 2>&1
+    write 'del t/database'
+    at 1 compact "$(revision_of 1)" >/dev/null
+    refuses 'none of the compared keys is unchanged' "${snapshot[@]}" --force
+    has_printed '--from: +revision 3, 2 keys, saved at 2'
+    has_printed 'this cluster: revision 6, 2 keys$'
+    revert --prefix=t/ --from="$WORK/own.db" --apply
+    expect_keys t/ 't/database production t/other 1'
+    echo "a snapshot is written only if a key proves that it is this cluster's"
+    [ "$BIN" = "$PEERS_DIR/bin/etcd" ] || check_history_ids
+}
+
+# Patroni's lock is an ordinary key with the lease of its holder.
+part_leases() {
+    local first second ended old event=/registry/events/shop/web.1 lease=/registry/leases/shop/leader
+    start_cluster 1
+    first=$(new_lease) second=$(new_lease) ended=$(new_lease)
+    write 'put pg/config 1' "put pg/released a --lease=$first" "put pg/taken a --lease=$first" \
+        "put pg/expired a --lease=$ended" "put $event 1 --lease=$first" "put $lease a"
+    old=(--to-revision="$(revision_of 1)" --overwrite --delete-new --apply)
+    at 1 lease revoke "$ended" >/dev/null
+    write 'del pg/config' 'del pg/released' "put pg/taken b --lease=$second" "put pg/new b --lease=$second" \
+        "del $event" "put $lease b"
+    revert --prefix=pg/ --prefix=/registry/ "${old[@]}"
+    expect_keys '' "$event 1 $lease b pg/config 1 pg/new b pg/taken b"
+    has_printed 'Kept 4 keys with a lease.*--include-leased'
+    has_printed 'Kept 1 key whose old lease has ended'
+    changes --prefix=pg/
+    has_printed 'come back only with --include-leased'
+    has_printed ' --key=pg/taken .*--to-revision [0-9]+$'
+    revert --key=pg/released "${old[@]}"
+    expect_keys pg/ 'pg/config 1 pg/new b pg/released a pg/taken b'
+    eval "$(undo_command)" >/dev/null
+    expect_keys pg/ 'pg/config 1 pg/new b pg/taken b'
+    revert --prefix=pg/ --include-leased "${old[@]}"
+    expect_keys pg/ 'pg/config 1 pg/released a pg/taken a'
+    echo "a lock is neither given back nor taken away, unless the user asks for its key"
+}
+
+part_undo() {
+    local old undo settings=/registry/configmaps/shop/settings
+    start_cluster 1
+    write "$(object namespaces/shop)" "$(object configmaps/shop/settings)" "$(deployment good 1)"
+    old=--to-revision=$(revision_of 1)
+    write 'del /registry/ --prefix'
+    revert --namespace=shop "$old" --apply
+    undo=(--namespace=shop "$old" "$(grep -o -e '--undo=.*' "$WORK/output")")
+    write "$(object serviceaccounts/shop/default)" "$(object configmaps/shop/kube-root-ca.crt)" "$(deployment good 2)" \
+        "$(object replicasets/shop/web-1 "$(owner apps/v1 Deployment web true)")" 'put /registry/events/shop/web.1 1'
+    revert "${undo[@]}"
+    ! grep risk "$WORK/output" || fail "the writes of controllers are a risk"
+    write 'put /registry/secrets/shop/new k8s:enc:1' "$(object configmaps/shop/settings '"labels":{"a":"b"}')"
+    refuses "yaml\`: $settings, /registry/secrets/shop/new" "${undo[@]}"
+    revert "${undo[@]}" --force --apply
+    expect_keys '' ''
+    echo "an undo needs --force to delete what users have created or edited since"
 }
 
 # Pages that have grown on small values meet large ones, and one value leaves no room for a guard.

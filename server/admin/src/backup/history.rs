@@ -1,12 +1,13 @@
 //! The history of keys in the backups: that of the log, and that inside each full backup.
 
+use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
 use ringbolt_engine::Revision;
 use ringbolt_engine::mvcc::Mvcc;
 use ringbolt_proto::ringboltpb::Position;
 
-use super::archive::{Chains, Identities, Resets};
+use super::archive::{Chains, Identities, Object, Resets};
 use super::choice::state_at;
 use super::coverage::Coverage;
 use super::replay::Stop;
@@ -35,26 +36,29 @@ pub enum Stage {
 impl ClusterBackups<'_> {
     /// Builds a store in which the keys as of `goal` can be read. A revision that the log does not
     /// lead to is read from the MVCC history of the next full backup, unless it is compacted there.
-    /// A time that the backups do not reach is refused.
-    pub fn keys_at(self, goal: Goal) -> Result<Mvcc, String> {
+    /// A time that the backups do not reach is refused. Also returns the end of the last object
+    /// that was read.
+    pub fn keys_at(self, goal: Goal) -> Result<(Mvcc, Position), String> {
         let (objects, is_current) = (self.chains.objects(), self.current_objects());
         let from_log = || state_at(self.source, self.identities, self.chains, goal);
-        let from_log = || from_log().map(|reached| reached.state.mvcc);
+        let from_log =
+            || from_log().map(|it| (it.state.mvcc, objects[it.route[it.route.len() - 1]].end));
         let Goal::Revision(revision) = goal else { return from_log() };
-        let numbers = || (0..objects.len()).filter(|number| is_current[*number]);
-        let from_full = || {
-            let is_later =
-                |at: &usize| objects[*at].is_full() && objects[*at].end.revision > revision;
-            let Some(full) = numbers().find(is_later) else { return Ok(None) };
+        let from_full = |full: Option<usize>| {
+            let Some(full) = full else { return Ok(None) };
             let mut search = Search::new(self.source, self.identities, self.chains);
             let state = search.attempt(&[full], Stop::End)?.ok_or(search.problems.concat())?;
-            Ok::<_, String>(Some(state.mvcc).filter(|mvcc| mvcc.compacted().0 <= revision))
+            let has_revision = state.mvcc.compacted().0 <= revision;
+            Ok::<_, String>(has_revision.then_some((state.mvcc, objects[full].end)))
         };
+        let log_or = |full| from_log().or_else(|error| from_full(full).ok().flatten().ok_or(error));
+        let numbers = || (0..objects.len()).filter(|number| is_current[*number]);
+        let next_full = numbers().find(|at| is_full_after(&objects[*at], revision));
         if numbers().any(|number| objects[number].holds(revision)) {
-            return from_log().or_else(|error| from_full().ok().flatten().ok_or(error));
+            return log_or(next_full);
         }
-        match from_full() {
-            Ok(mvcc) => mvcc.map_or_else(from_log, Ok),
+        match from_full(next_full) {
+            Ok(found) => found.map_or_else(|| log_or(self.full_before_restore(revision)), Ok),
             Err(error) => from_log().or(Err(error)),
         }
     }
@@ -108,6 +112,16 @@ impl ClusterBackups<'_> {
         Ok(has_older)
     }
 
+    /// The first full backup after `revision`, in the latest of the earlier histories that has one.
+    fn full_before_restore(self, revision: i64) -> Option<usize> {
+        let (objects, resets) = (self.chains.objects(), Resets::of(self.chains));
+        let current = self.end()?.history_id;
+        (0..objects.len())
+            .filter(|at| objects[*at].end.history_id != current)
+            .filter(|at| is_full_after(&objects[*at], revision))
+            .min_by_key(|at| (Reverse(resets.count_before(*at)), objects[*at].end.revision))
+    }
+
     /// For each object, whether it is from after the cluster's last reset.
     fn current_objects(self) -> Vec<bool> {
         let (resets, count) = (Resets::of(self.chains), self.chains.objects().len());
@@ -115,4 +129,8 @@ impl ClusterBackups<'_> {
         let most = before.iter().max();
         before.iter().map(|it| Some(it) == most).collect()
     }
+}
+
+fn is_full_after(object: &Object, revision: i64) -> bool {
+    object.is_full() && object.end.revision > revision
 }

@@ -15,6 +15,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::method::Name;
 use ringbolt_proto::mvccpb::KeyValue;
+use ringbolt_proto::ringboltpb::LogRequest;
 use tokio::runtime::Runtime;
 
 use super::limits::{PAGE_BYTES_MAX, RETRY_PAUSE, RETRY_TIME_MAX};
@@ -24,6 +25,9 @@ use crate::client::{CallError, Member, RESPONSE_BYTES_MAX};
 /// The members that have answered, all of one cluster.
 pub struct Cluster {
     pub id: u64,
+    /// The random id of the cluster's history. etcd has none, and Ringbolt tells it only to a user
+    /// with the role root.
+    pub history_id: Option<u64>,
     /// A key that the user may read. Reading it tells the current revision, or whether a revision
     /// is compacted.
     pub probe_key: Bytes,
@@ -88,18 +92,14 @@ impl Cluster {
         for (member, answer) in all.into_iter().zip(answers) {
             match answer.map(|response| response.header.unwrap_or_default().cluster_id) {
                 Ok(its) if *id.get_or_insert(its) == its => members.push(member),
-                Ok(_) => {
-                    let first = &members[0];
-                    return Err(format!(
-                        "{first} and {member} are two clusters; check --endpoints"
-                    ));
-                }
+                Ok(_) => return Err(two_clusters(&members[0], &member)),
                 Err(error) => errors.push(error.to_string()),
             }
         }
         let id = id.ok_or_else(|| Failure(errors.join(" | ")))?;
         errors.iter().for_each(|error| warn(&format!("an endpoint is left out: {error}")));
-        Ok(Cluster { id, probe_key, members, current: Cell::new(0), runtime })
+        let history_id = runtime.block_on(common_history(&members))?;
+        Ok(Cluster { id, history_id, probe_key, members, current: Cell::new(0), runtime })
     }
 
     /// The member that has answered last.
@@ -194,6 +194,26 @@ impl Cluster {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
+}
+
+/// The history id of those members that tell it. Two clusters that were started with the same flags
+/// differ only in that id.
+async fn common_history(members: &[Member]) -> Result<Option<u64>, String> {
+    let request = LogRequest { retain_only: true, ..LogRequest::default() };
+    let answers = join_all(members.iter().map(|member| member.log(request))).await;
+    let mut known = members.iter().zip(answers).filter_map(|(member, answer)| {
+        let id = answer.ok()?.0.source?.history_id;
+        (id != 0).then_some((member, id))
+    });
+    let Some((first, id)) = known.next() else { return Ok(None) };
+    match known.find(|(_, its)| *its != id) {
+        Some((other, _)) => Err(two_clusters(first, other)),
+        None => Ok(Some(id)),
+    }
+}
+
+fn two_clusters(one: &Member, other: &Member) -> String {
+    format!("{one} and {other} are two clusters; check --endpoints")
 }
 
 /// Turns a "permission denied" into `None`, as if the key were missing.

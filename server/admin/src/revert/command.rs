@@ -12,11 +12,12 @@ use crate::backup::archive::timestamp;
 /// The flags that are never shown. Without its password, the command asks for it.
 const SECRETS: [&str; 2] = ["--password", "--auth-jwt-token"];
 /// The flags without a value that a caller may drop from the command line.
-const SWITCHES: [&str; 8] = [
+const SWITCHES: [&str; 9] = [
     "--all",
     "--apply",
     "--delete-new",
     "--force",
+    "--include-leased",
     "--json",
     "--list",
     "--overwrite",

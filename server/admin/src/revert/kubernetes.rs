@@ -17,6 +17,10 @@ use super::policy::Version;
 
 /// The resource of the namespaces themselves.
 pub const NAMESPACES: &[u8] = b"namespaces";
+/// The resource of Events.
+pub const EVENTS: &[u8] = b"events";
+/// The resource of Lease objects, which have nothing to do with etcd's leases.
+pub const LEASES: &[u8] = b"leases";
 /// The resource of PersistentVolumes.
 pub const VOLUMES: &[u8] = b"persistentvolumes";
 /// The resource of PersistentVolumeClaims.

@@ -36,6 +36,9 @@ pub const LEASES_CACHED_MAX: usize = 65_536;
 pub const ROWS_MAX: usize = 10_000;
 /// The keys from the start of the store that are compared to tell whose backup the source is.
 pub const SAMPLE_KEYS: usize = 200;
+/// How many keys from the start of the store are compared, if none of them proves yet that the
+/// source is this cluster's.
+pub const SAMPLE_KEYS_MAX: usize = 20_000;
 /// Maximum missing owners, namespaces and definitions that one plan names.
 pub const NEEDS_MAX: usize = 100;
 /// The longest pause within a burst of deletions. The apiserver's clock ticks every 10 s.
@@ -60,6 +63,9 @@ pub const EDITS_MAX: usize = 100_000;
 /// The longest pause between two edits by the same writer that still count as one run of a program.
 /// The times of edits are whole seconds.
 pub const EDIT_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// The longest gap, in revisions, across which the edit of an unreadable object is taken to belong
+/// to its neighbour. It leaves room for the writes with which controllers respond.
+pub const EDIT_PAUSE_REVISIONS_MAX: i64 = 50;
 /// Without `--list`, this many batches of edits are shown.
 pub const BATCHES_SHOWN: usize = 8;
 /// Without `--list`, this many batches that only create keys are shown in addition.

@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `cluster` | the calls, repeated on another member after a failure |
 //! | `view` | the keys at one revision, page by page |
-//! | `source` | the view to go back to, and whether it is this cluster's |
+//! | `source`, `identity` | the view to go back to; whether it is this cluster's |
 //! | `find` | without a revision: the deletions and edits, each with its command |
 //! | `changes` | `ringbolt-admin changes`, which only searches |
 //! | `scope` | the key ranges that the flags select |
@@ -26,6 +26,7 @@ mod command;
 mod dependents;
 mod find;
 mod formats;
+mod identity;
 mod kubernetes;
 mod limits;
 mod named;
@@ -56,7 +57,7 @@ use crate::cli::print;
 use cluster::Cluster;
 use find::{Detail, Found, Query};
 use plan::{Plan, Views};
-use policy::Policy;
+use policy::{Action, Policy, Version};
 use report::say;
 use scope::Scope;
 use source::SourceOptions;
@@ -81,7 +82,8 @@ pub struct Options {
     /// Print the changes or the plan as JSON, and all text to standard error
     #[arg(long)]
     json: bool,
-    /// Apply a plan even if it may exceed the quota, delete a volume or write an ownerless object
+    /// Apply a plan even if it may exceed the quota, delete a volume, write an ownerless object,
+    /// or in an undo delete what others have written since
     #[arg(long)]
     force: bool,
     /// Undo an applied revert. Repeat its command line, and add the value that it has printed
@@ -94,6 +96,11 @@ pub struct Options {
 }
 
 impl Options {
+    /// What the revert does to a selected key.
+    fn action(&self, wanted: Version<'_>, live: Version<'_>) -> Action {
+        self.policy.action(&self.scope, wanted, live)
+    }
+
     fn query(&self) -> Query<'_> {
         Query {
             scope: &self.scope,
@@ -139,8 +146,12 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
         }
         say(options, "\nNo revision was given, so the snapshot's newest one is used.\n")?;
     }
-    let source = source::view(options, stored.as_ref(), live)?;
+    let source = source::view(options, stored.as_ref().map(|it| &it.mvcc), live)?;
     let views = Views { source, before, live };
+    let doubt = match stored.as_ref().filter(|_| !options.source.allow_other_cluster) {
+        Some(stored) => identity::check_keys(stored, &options.scope, views, &cluster)?,
+        None => None,
+    };
     let has_edits = found.as_ref().is_some_and(Found::has_edits);
     let older_deletion =
         found.map_or(Ok(None), |it| verdict::older_deletion(options, views, &it))?;
@@ -148,7 +159,7 @@ fn revert(options: &Options, output: &mut Value) -> Result<(), String> {
         Some(text) => format!("{cause}\n{text}"),
         None => cause,
     })?;
-    let verdict = Verdict::of_plan(options, &plan, older_deletion);
+    let verdict = Verdict::of_plan(options, &plan, doubt, older_deletion);
     output["plan"] = report::json(&plan, views, &verdict);
     say(options, report::plan(&plan, views))?;
     plan.warnings.iter().for_each(|warning| warn(warning));

@@ -100,7 +100,7 @@ impl Views<'_> {
             return Ok(live);
         }
         let old = self.source.get(key)?;
-        Ok(if options.policy.action(old.as_ref(), live.as_ref()).is_write() { old } else { live })
+        Ok(if options.action(old.as_ref(), live.as_ref()).is_write() { old } else { live })
     }
 }
 
@@ -169,7 +169,7 @@ impl Planner<'_> {
     fn compare(&mut self, range: &KeyRange, views: Views<'_>) -> Result<(), String> {
         let mut cursors = [Some(views.source), views.before, Some(views.live)]
             .map(|view| view.map(|view| view.cursor(range)));
-        let (policy, count_before) = (self.options.policy, self.plan.spool.count());
+        let (options, count_before) = (self.options, self.plan.spool.count());
         if lowest_key(&mut cursors)?.is_none()
             && self.options.scope.named_ranges().any(|it| it == *range)
         {
@@ -191,22 +191,20 @@ impl Planner<'_> {
             if self.options.scope.excepts(&key) && !goes_with_namespace {
                 continue;
             }
-            if let Some(live) = live {
-                self.options.source.check_key(views.source.revision, source, live)?;
-            }
             let (wanted, action) = match views.before {
-                None => (source, policy.action(source, live)),
+                None => (source, options.action(source, live)),
                 Some(_) => (before, self.undo_action(&key, [source, before, live])),
             };
             let lease = wanted.map_or(0, |kv| kv.lease);
-            let is_gone = action.is_write() && lease != 0 && !self.has_lease(lease)?;
+            let needs_lease = action.is_write() || action == Action::KeepLeased;
+            let is_gone = needs_lease && lease != 0 && !self.has_lease(lease)?;
             let action = if is_gone { Action::LeaseGone } else { action };
             let is_leased = lease != 0 || live.is_some_and(|kv| kv.lease != 0);
             self.count(&key, action, is_leased)?;
             expected += u64::from(wanted.is_some() && lease == 0);
             // An undo checks a key of `--key` only if the revert has written it.
             if self.options.scope.has_single_key(&key)
-                && (views.before.is_none() || policy.action(source, before).is_write())
+                && (views.before.is_none() || options.action(source, before).is_write())
             {
                 self.plan.named.add(&self.plan.registry, action, [wanted, live]);
             }
@@ -216,6 +214,9 @@ impl Planner<'_> {
             }
             if action.is_write() {
                 self.risks.add(&self.plan.registry, wanted, live);
+                if views.before.is_some() {
+                    self.risks.add_undone(&self.plan.registry, source, live);
+                }
                 self.dependents.add(&self.plan.registry, wanted, live);
                 if live.is_some() && self.options.scope.is_neighbour(&key, &self.whole_names) {
                     self.risks.add_neighbour(&key);
@@ -269,13 +270,13 @@ impl Planner<'_> {
 
     /// An undo touches a key only if the revert had a write for it, whose result still stands.
     fn undo_action(&mut self, key: &[u8], [source, before, live]: [Version<'_>; 3]) -> Action {
-        let (action, policy) = (Policy::ALL.action(before, live), self.options.policy);
+        let action = Policy::ALL.action(&self.options.scope, before, live);
         // If the revert has created the namespace, the undo deletes it, and so must delete all
         // objects in it, including those that other clients wrote.
         if !action.is_write() || self.is_in_created_namespace(key) {
             return action;
         }
-        if policy.action(source, before).is_write() {
+        if self.options.action(source, before).is_write() {
             // Controllers update a restored object at once. If it still has its UID, it counts as
             // the revert's write.
             let is_object = before.is_none() && self.plan.registry.resource_of(key).is_some();

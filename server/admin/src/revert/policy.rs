@@ -2,6 +2,9 @@
 
 use ringbolt_proto::mvccpb::KeyValue;
 
+use super::kubernetes::{EVENTS, LEASES};
+use super::scope::Scope;
+
 /// The flags that decide which keys are written. By default those are the missing ones.
 #[derive(clap::Args, Clone, Copy)]
 pub struct Policy {
@@ -11,7 +14,11 @@ pub struct Policy {
     /// Also delete the keys that did not exist at the revision or time to go back to
     #[arg(long)]
     pub delete_new: bool,
-    /// Leave out the keys with a lease, such as the registrations of services
+    /// Also write and delete keys with a lease, such as the registrations of services. That can
+    /// give a lock back to its old holder
+    #[arg(long, conflicts_with = "skip_leased")]
+    pub include_leased: bool,
+    /// Leave out all keys with a lease, even Kubernetes' events and those named with --key
     #[arg(long)]
     pub skip_leased: bool,
 }
@@ -25,6 +32,7 @@ pub enum Action {
     Same,
     KeepChanged,
     KeepNew,
+    KeepLeased,
     LeaseGone,
     SkipLeased,
     Lock,
@@ -34,11 +42,12 @@ pub enum Action {
 pub type Version<'a> = Option<&'a KeyValue>;
 
 impl Action {
-    pub const ALL: [Action; 9] = {
+    pub const ALL: [Action; 10] = {
         use Action::{
-            Create, Delete, KeepChanged, KeepNew, LeaseGone, Lock, Reset, Same, SkipLeased,
+            Create, Delete, KeepChanged, KeepLeased, KeepNew, LeaseGone, Lock, Reset, Same,
+            SkipLeased,
         };
-        [Create, Reset, Delete, Same, KeepChanged, KeepNew, LeaseGone, SkipLeased, Lock]
+        [Create, Reset, Delete, Same, KeepChanged, KeepNew, KeepLeased, LeaseGone, SkipLeased, Lock]
     };
 
     /// Whether `--apply` changes the key.
@@ -55,6 +64,7 @@ impl Action {
             "same",
             "keep-changed",
             "keep-new",
+            "keep-leased",
             "lease-gone",
             "skip-leased",
             "lock",
@@ -70,6 +80,10 @@ impl Action {
             Action::KeepNew if is_undo => "that another client created",
             Action::KeepChanged => "that changed since then; to reset such keys, add --overwrite",
             Action::KeepNew => "that did not exist then; to delete such keys, add --delete-new",
+            Action::KeepLeased => {
+                "with a lease, which may be a lock; to revert such keys, name them with --key or \
+                 add --include-leased"
+            }
             Action::LeaseGone => "whose old lease has ended; only their clients can write them",
             Action::SkipLeased => "with a lease; to revert such keys, leave out --skip-leased",
             Action::Lock => "of locks and elections, which are never written",
@@ -79,12 +93,13 @@ impl Action {
 
 impl Policy {
     /// Writes every key that differs.
-    pub const ALL: Policy = Policy { overwrite: true, delete_new: true, skip_leased: false };
+    pub const ALL: Policy =
+        Policy { overwrite: true, delete_new: true, include_leased: true, skip_leased: false };
 
     /// How `live` becomes `wanted`, or why it does not.
-    pub fn action(self, wanted: Version<'_>, live: Version<'_>) -> Action {
+    pub fn action(self, scope: &Scope, wanted: Version<'_>, live: Version<'_>) -> Action {
         let versions = || wanted.into_iter().chain(live);
-        match (wanted, live) {
+        let action = match (wanted, live) {
             (None, None) => Action::Same,
             (Some(a), Some(b)) if (&a.value, a.lease) == (&b.value, b.lease) => Action::Same,
             // Never write a lock's key. A restored one would block all other clients, and deleting
@@ -96,8 +111,29 @@ impl Policy {
             (Some(_), Some(_)) => Action::KeepChanged,
             (None, Some(_)) if self.delete_new => Action::Delete,
             (None, Some(_)) => Action::KeepNew,
+        };
+        // Kubernetes keeps its locks in Lease objects. A missing one may come back, because its
+        // old claim runs out by itself.
+        let is_held = |kv: &KeyValue| {
+            scope.registry.resource_of(&kv.key) == Some(LEASES) && !scope.has_single_key(&kv.key)
+        };
+        let may_be_lock =
+            || versions().any(|kv| needs_consent(scope, kv)) || live.is_some_and(is_held);
+        if action.is_write() && !self.include_leased && may_be_lock() {
+            Action::KeepLeased
+        } else {
+            action
         }
     }
+}
+
+/// Whether the key has a lease, and so is written only with `--include-leased`. Its client may use
+/// it as a lock, as Patroni does, or may have removed it on purpose. The lease of a Kubernetes
+/// event only limits its age.
+pub fn needs_consent(scope: &Scope, kv: &KeyValue) -> bool {
+    kv.lease != 0
+        && scope.registry.resource_of(&kv.key) != Some(EVENTS)
+        && !scope.has_single_key(&kv.key)
 }
 
 /// Whether the key holds or awaits a lock or an election. These keys end with their lease's id,

@@ -63,12 +63,7 @@ pub fn plan(plan: &Plan, views: Views<'_>) -> String {
         table.add_row([name].into_iter().chain(counts));
     }
     table.column_iter_mut().skip(1).for_each(|it| it.set_cell_alignment(CellAlignment::Right));
-    let mut text = format!("The plan to go from revision {now} back to {wanted}:\n{table}\n");
-    if plan.leased_writes > 0 && views.before.is_none() {
-        text += "(leased): their clients may have removed them on purpose; --skip-leased leaves \
-                 them out.\n";
-    }
-    text
+    format!("The plan to go from revision {now} back to {wanted}:\n{table}\n")
 }
 
 /// The last lines, which say what was written and count the keys that were kept.

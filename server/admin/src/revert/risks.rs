@@ -8,7 +8,8 @@ use ringbolt_proto::mvccpb::KeyValue;
 
 use super::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Registry, VOLUMES};
 use super::object::{Metadata, has_signature, is_object, is_same_object};
-use crate::text::key_text;
+use super::policy::Version;
+use crate::text::{KeySample, key_text};
 
 /// A write counts twice against the quota, because etcd's database pages can be half empty.
 const QUOTA_FACTOR: u64 = 2;
@@ -30,6 +31,10 @@ const NEIGHBOUR: &str = "the plan resets or deletes it, although its name only b
 const HIDDEN: &str = "it cannot be read and has changed, so its deletion may be under way; \
                       if kubectl shows it as Terminating, wait until it is gone";
 
+const LATER_WORK: &str = "the undo deletes or resets objects that were created or edited after the \
+                          revert, and may exist nowhere else; save them first with `kubectl get \
+                          -o yaml`";
+
 /// The risks of the writes so far.
 #[derive(Default)]
 pub struct Risks {
@@ -38,6 +43,8 @@ pub struct Risks {
     /// The risks of objects that are missing now. They are reported only if the plan also restores
     /// a volume, since they can harm nothing else.
     with_volume: BTreeMap<&'static str, Bytes>,
+    /// The objects whose content an undo would destroy, although the revert has not written it.
+    later_work: KeySample,
     puts_volume: bool,
     quota_bytes: u64,
 }
@@ -76,6 +83,19 @@ impl Risks {
         risks.entry(risk).or_insert_with(|| key.clone());
     }
 
+    /// Notes the write of an undo over `live`. Nothing is lost if the revert's `source` has the
+    /// same content, if a controller creates the object by itself, or if it is being deleted.
+    pub fn add_undone(&mut self, registry: &Registry, source: Version<'_>, live: Version<'_>) {
+        let Some(KeyValue { key, value, .. }) = live else { return };
+        let metadata = Metadata::of(value);
+        if !registry.is_equivalent(source, live)
+            && !registry.is_managed(key, metadata.as_ref())
+            && metadata.is_none_or(|it| !it.is_terminating)
+        {
+            self.later_work.add(key);
+        }
+    }
+
     /// Notes a write to an existing key that the user has probably not meant.
     pub fn add_neighbour(&mut self, key: &Bytes) {
         self.found.entry(NEIGHBOUR).or_insert_with(|| key.clone());
@@ -98,6 +118,7 @@ impl Risks {
                 HumanBytes(free)
             )
         });
-        risks.map(|(risk, key)| format!("{}: {risk}", key_text(key))).chain(quota).collect()
+        let risks = risks.map(|(risk, key)| format!("{}: {risk}", key_text(key)));
+        risks.chain(self.later_work.after(LATER_WORK)).chain(quota).collect()
     }
 }

@@ -2,20 +2,18 @@
 
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::mvcc::{KeyRange, Mvcc};
-use ringbolt_proto::mvccpb::KeyValue;
+use ringbolt_engine::mvcc::Mvcc;
 use ringbolt_proto::ringboltpb::Position;
 use ringbolt_server::cli::snapshot;
 
 use super::Options;
 use super::cluster::{Cluster, Failure};
 use super::find::{Found, Query};
-use super::limits::SAMPLE_KEYS;
+use super::identity::{self, Label};
 use super::spool::temporary_directory;
 use super::view::View;
 use crate::backup::archive::{Archive, Decryption, Location, StoreOptions, now_ns};
 use crate::backup::{self, ClusterBackups, ClusterChoice, Goal, warn};
-use crate::text::key_text;
 
 const SEARCH_CLUSTER: &str = "To search the cluster's own history for later changes, give only \
                               the flags that select keys";
@@ -51,6 +49,14 @@ pub struct SourceOptions {
     store: StoreOptions,
 }
 
+/// The keys of a backup or a snapshot, in memory.
+pub struct Stored {
+    pub mvcc: Mvcc,
+    pub label: Label,
+    /// Whether it is known to have the cluster's history id.
+    pub has_own_history: bool,
+}
+
 /// What `--from` names.
 #[derive(Clone, Copy)]
 enum Origin<'a> {
@@ -72,13 +78,17 @@ impl SourceOptions {
         &self,
         query: Query<'a>,
         cluster: &Cluster,
-    ) -> Result<(Option<Mvcc>, Option<Found<'a>>), String> {
+    ) -> Result<(Option<Stored>, Option<Found<'a>>), String> {
         Ok(match (self.origin(), self.goal()) {
             (Origin::Backups(url), Some(goal)) => {
                 (Some(self.backups(url, cluster, |it| self.keys_at(it, goal, cluster))?), None)
             }
             (Origin::Backups(url), None) => {
                 let search = |it: ClusterBackups<'_>| {
+                    if let Some(end) = it.end() {
+                        let label = Label::of_backup(&end);
+                        self.check(|| identity::check_history(label, &end, it.chains, cluster))?;
+                    }
                     self.check_since(it, cluster)?;
                     Found::in_backups(query, it, self.since, View::live(cluster)?)
                 };
@@ -90,35 +100,15 @@ impl SourceOptions {
                     .into());
             }
             (Origin::Snapshot(path), goal) => {
-                let mvcc = self.snapshot(path, cluster)?;
+                let stored = self.snapshot(path, cluster)?;
                 let found = goal
                     .is_none()
-                    .then(|| Found::in_snapshot(query, &mvcc, View::live(cluster)?))
+                    .then(|| Found::in_snapshot(query, &stored.mvcc, View::live(cluster)?))
                     .transpose()?;
-                (Some(mvcc), found)
+                (Some(stored), found)
             }
             (Origin::History, None) => (None, Some(Found::in_cluster(query, cluster)?)),
             (Origin::History, Some(_)) => (None, None),
-        })
-    }
-
-    /// Refuses a source that the cluster's version `live` of a key contradicts. Clusters that were
-    /// started with the same flags have the same ids, so only their keys tell them apart.
-    pub fn check_key(
-        &self,
-        revision: i64,
-        source: Option<&KeyValue>,
-        live: &KeyValue,
-    ) -> Result<(), String> {
-        let agrees = match source {
-            _ if self.from.is_none() || live.create_revision > revision => true,
-            Some(old) if live.mod_revision > revision => {
-                old.create_revision == live.create_revision
-            }
-            _ => source == Some(live),
-        };
-        self.require_own(agrees, || {
-            format!("the key {} has another past there", key_text(&live.key))
         })
     }
 
@@ -144,8 +134,7 @@ impl SourceOptions {
         let own = backups.catalog.chains().map(|it| it.cluster_id()).find(|id| *id == cluster.id);
         let choice = ClusterChoice { cluster_id: self.cluster.cluster_id.or(own) };
         let chains = backup::only_cluster(&backups, choice)?;
-        let (its, ours) = (chains.cluster_id(), cluster.id);
-        self.require_own(its == ours, || format!("its cluster id is {its:x}, not {ours:x}"))?;
+        self.check(|| identity::check_cluster_id(chains, cluster))?;
         read(ClusterBackups { source: &backups, identities: &identities, chains })
     }
 
@@ -154,16 +143,21 @@ impl SourceOptions {
         history: ClusterBackups<'_>,
         goal: Goal,
         cluster: &Cluster,
-    ) -> Result<Mvcc, String> {
-        match (goal, history.end()) {
+    ) -> Result<Stored, String> {
+        let (mvcc, end) = match (goal, history.end()) {
             (Goal::Time(time_ns), Some(end)) if time_ns > end.time_ns => {
                 if self.has_lasted(&end, time_ns, cluster)? {
-                    return history.keys_at(Goal::Revision(end.revision));
+                    history.keys_at(Goal::Revision(end.revision))?
+                } else {
+                    history.keys_at(goal).map_err(|cause| format!("{cause}. {SEARCH_CLUSTER}"))?
                 }
-                history.keys_at(goal).map_err(|cause| format!("{cause}. {SEARCH_CLUSTER}"))
             }
-            _ => history.keys_at(goal),
-        }
+            _ => history.keys_at(goal)?,
+        };
+        let revision = self.to_revision.unwrap_or(mvcc.revision().0);
+        let label = Label::of_backup(&end).at(View::loaded(&mvcc).at(revision));
+        self.check(|| identity::check_history(label, &end, history.chains, cluster))?;
+        Ok(Stored { mvcc, label, has_own_history: cluster.history_id == Some(end.history_id) })
     }
 
     /// Refuses a search of a period that the backups know nothing about.
@@ -188,48 +182,21 @@ impl SourceOptions {
         Ok(!self.allow_other_cluster && time_ns <= now_ns() && cluster.revision()? == end.revision)
     }
 
-    fn snapshot(&self, path: &Path, cluster: &Cluster) -> Result<Mvcc, String> {
+    fn snapshot(&self, path: &Path, cluster: &Cluster) -> Result<Stored, String> {
         let (state, warnings) = snapshot::load(path, &temporary_directory()).map_err(|error| {
             let is_backup = path.parent().is_some_and(|it| it.ends_with("full"));
             error + if is_backup { ". Give backups by the directory above full/" } else { "" }
         })?;
         warnings.iter().for_each(|warning| warn(warning));
-        if let Some(ids) = cluster.member_ids().filter(|_| !state.members.is_empty()) {
-            let shares_member = state.members.iter().any(|member| ids.contains(&member.id.0));
-            self.require_own(shares_member, || "it has none of this cluster's members".into())?;
-        }
-        Ok(state.mvcc)
+        let (label, mvcc) = (Label::of_snapshot(path, &state.mvcc), state.mvcc);
+        let members = Vec::from_iter(state.members.iter().map(|member| member.id.0));
+        self.check(|| identity::check_members(label, &members, cluster))?;
+        Ok(Stored { mvcc, label, has_own_history: false })
     }
 
-    /// Checks that the source is of this cluster, by comparing the first keys of the whole store.
-    /// The selected keys may not do, since the accident may have deleted them all.
-    fn check_sample(&self, source: View<'_>, live: View<'_>) -> Result<(), String> {
-        self.require_own(source.revision <= live.revision, || {
-            format!("its revision {} is above this cluster's {}", source.revision, live.revision)
-        })?;
-        let past = live.at(source.revision.min(live.revision));
-        let sampled = if past.is_compacted()? { live } else { past };
-        let mut cursor = sampled.cursor(&KeyRange::everything());
-        for _ in 0..SAMPLE_KEYS {
-            let next = match cursor.next_version() {
-                Err(failure) if failure.is_denied() || failure.is_compacted() => None,
-                result => result?,
-            };
-            let Some(kv) = next else { break };
-            self.check_key(source.revision, source.get(&kv.key)?.as_ref(), &kv)?;
-        }
-        Ok(())
-    }
-
-    fn require_own(&self, is_own: bool, cause: impl Fn() -> String) -> Result<(), String> {
-        if is_own || self.allow_other_cluster {
-            return Ok(());
-        }
-        Err(format!(
-            "--from holds another cluster's data: {}. Check --from and --endpoints. If this \
-             cluster was restored or rebuilt since then, add --allow-other-cluster",
-            cause()
-        ))
+    /// Runs a check of whose data the source holds, unless the user accepts any cluster's.
+    fn check(&self, check: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+        if self.allow_other_cluster { Ok(()) } else { check() }
     }
 }
 
@@ -259,9 +226,6 @@ pub fn view<'a>(
                  from others; add --from with a backup or snapshot that holds it"
             ),
         });
-    }
-    if loaded.is_some() {
-        options.source.check_sample(source, live)?;
     }
     Ok(source)
 }

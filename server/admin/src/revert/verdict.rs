@@ -29,9 +29,15 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Finds the failures that are certain even if every write succeeds.
-    pub fn of_plan(options: &Options, plan: &Plan, mut older_deletion: Option<String>) -> Verdict {
-        let mut failures = Vec::new();
+    /// Finds the failures that are certain even if every write succeeds. `doubt` says why the
+    /// source may be another cluster's.
+    pub fn of_plan(
+        options: &Options,
+        plan: &Plan,
+        doubt: Option<String>,
+        mut older_deletion: Option<String>,
+    ) -> Verdict {
+        let mut failures = Vec::from_iter(doubt.filter(|_| plan.spool.count() > 0));
         if let Some(text) = plan.unused_exceptions.after("an --except matches no selected key") {
             failures.push(format!(
                 "nothing is written, because {text}. Give a whole key or a prefix that ends with \
@@ -135,9 +141,11 @@ fn is_undone(options: &Options, views: Views<'_>, deletion: &Change) -> Result<b
         && let Some(old) = cursor.next_version()?
     {
         // The deletion's first key always counts. A Kubernetes object still exists at the revision
-        // at which its deletion begins.
+        // at which its deletion begins. Keys with a lease are not among the counted ones.
         if old.key == deletion.key
-            || (options.scope.contains(&old.key) && after.get(&old.key)?.is_none())
+            || (old.lease == 0
+                && options.scope.contains(&old.key)
+                && after.get(&old.key)?.is_none())
         {
             let live = views.live.get(&old.key)?;
             if !options.scope.registry.is_equivalent(Some(&old), live.as_ref()) {

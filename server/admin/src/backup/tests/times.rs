@@ -90,7 +90,7 @@ proptest! {
         prop_assert_eq!(Some(backups.end_ns()), last_known(is_known.len()).map(time_ns));
         for (tick, is_reached) in is_known.iter().enumerate() {
             match backups.keys_at(Goal::Time(time_ns(tick))) {
-                Ok(keys) => {
+                Ok((keys, _)) => {
                     prop_assert!(*is_reached, "tick {tick} is answered");
                     prop_assert_eq!(keys.hash_now(), history.state_at(tick / 2).mvcc.hash_now());
                 }

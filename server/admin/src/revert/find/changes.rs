@@ -14,7 +14,7 @@ use crate::backup::events_after;
 use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Registry, VOLUMES};
 use crate::revert::limits::CHANGES_MAX;
 use crate::revert::object::{Metadata, claim_of, is_object, is_terminating, renewal_ns};
-use crate::revert::policy::{Version, is_lock};
+use crate::revert::policy::{Version, is_lock, needs_consent};
 use crate::revert::scope::Scope;
 
 /// A place in the history.
@@ -36,6 +36,8 @@ pub struct Change {
     pub written: i64,
     /// The number of keys. Above 1 for the deletion of a range, which begins with `key`.
     pub count: u64,
+    /// Whether a revert leaves the key alone without `--include-leased`.
+    pub needs_consent: bool,
 }
 
 /// What has happened to the key.
@@ -187,7 +189,8 @@ impl<'a> Changes<'a> {
             self.dropped = self.dropped.max(self.list[CHANGES_MAX / 2].at.revision - 1);
             self.list.drain(..CHANGES_MAX / 2);
         }
-        self.list.push(Change { at, key, kind, role, written, count: 1 });
+        let needs_consent = needs_consent(self.scope, kv);
+        self.list.push(Change { at, key, kind, role, written, count: 1, needs_consent });
     }
 }
 

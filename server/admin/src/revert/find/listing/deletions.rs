@@ -121,6 +121,9 @@ impl Found<'_> {
             notes
                 .push("These are updates of encrypted objects, which may begin a deletion.".into());
         }
+        if burst.deletions.iter().any(|it| it.needs_consent) {
+            notes.push("Keys with a lease come back only with --include-leased or --key.".into());
+        }
         let mut others = KeySample::default();
         burst.companions(&self.namespaces).iter().for_each(|it| others.add(&it.key));
         notes.extend(
