@@ -21,15 +21,26 @@ pub enum Origin {
     Renewal,
 }
 
+/// What kind of value a put has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Form {
+    /// Anything but an object that a user of Kubernetes may write.
+    Plain,
+    Object,
+    /// An object that is encrypted or in an unknown encoding.
+    Unreadable,
+}
+
 /// What a put tells about itself.
 pub struct Meaning {
     pub origin: Origin,
+    pub form: Form,
     pub writer: Option<Writer>,
 }
 
 /// Classifies a put by who made it. `None` if the put is a step in the deletion of an object.
 pub fn meaning(registry: &Registry, old: Version<'_>, new: &KeyValue) -> Option<Meaning> {
-    let plain = |origin| Some(Meaning { origin, writer: None });
+    let plain = |origin| Some(Meaning { origin, form: Form::Plain, writer: None });
     let resource = registry.resource_of(&new.key);
     let is_unchanged = old.is_some_and(|old| (&old.value, old.lease) == (&new.value, new.lease));
     match resource {
@@ -55,5 +66,6 @@ pub fn meaning(registry: &Registry, old: Version<'_>, new: &KeyValue) -> Option<
         _ => registry.is_managed(&new.key, metadata.as_ref()),
     };
     let origin = if is_by_controller { Origin::Controller } else { Origin::User };
-    Some(Meaning { origin, writer })
+    let form = if metadata.is_some() { Form::Object } else { Form::Unreadable };
+    Some(Meaning { origin, form, writer })
 }

@@ -13,6 +13,12 @@ fn search(mvcc: &Mvcc, detail: Detail) -> Found<'static> {
     Found::in_snapshot(query, mvcc, View::loaded(mvcc)).unwrap()
 }
 
+/// Renews the Lease of an apiserver.
+fn put_clock(mvcc: &mut Mvcc, second: u8) {
+    let lease = format!("k8s\0\x12\x06\x12\x04\x22\x02\x08{}", char::from(second));
+    put(mvcc, "/registry/leases/kube-system/apiserver-a", &lease);
+}
+
 /// Each word of `story` is a write. The search must advise exactly the revisions at the words `|`,
 /// or `^` with companions.
 ///
@@ -34,13 +40,7 @@ fn assert_advice(story: &str) -> Found<'static> {
             "@" => _ = object(r#", "ownerReferences": [{"controller": true}]"#),
             "!" => _ = object(r#", "deletionTimestamp": "now""#),
             "?" => _ = put(&mut mvcc, &key(rest), "k8s:enc:"),
-            "t" => {
-                let lease = format!(
-                    "k8s\0\x12\x06\x12\x04\x22\x02\x08{}",
-                    char::from(rest.parse::<u8>().unwrap())
-                );
-                put(&mut mvcc, &key("leases/kube-system/apiserver-a"), &lease);
-            }
+            "t" => put_clock(&mut mvcc, rest.parse().unwrap()),
             "-" => {
                 let mut write = mvcc.begin();
                 rest.split(',').for_each(|path| _ = write.delete(key(path).as_bytes()));
@@ -161,6 +161,63 @@ fn the_undo_of_a_quick_second_apply_deletes_nothing_of_the_first() {
     put_object(&mut mvcc, "services/specs/n/web", json!({}), &[("kubectl", 1)]);
     put_object(&mut mvcc, "deployments/n/web", json!({"spec": "bad"}), &[("kubectl", 2)]);
     assert_eq!(listed_edits(&search(&mvcc, Detail::Newest))[2], "3 edited deployments/n/web");
+}
+
+/// Each word of `story` writes the object of that name. `a9` is written by kubectl in second 9, a
+/// capital letter is an encrypted Secret, and `t9` is an apiserver's Lease of second 9. Returns the
+/// names in each batch, with `?` after a guess, and `!` if the command has `--apply`.
+fn batches_of(story: &str) -> String {
+    let mut mvcc = Mvcc::new();
+    for (number, word) in story.split(' ').enumerate() {
+        let (name, second) = word.split_at(1);
+        match second.parse() {
+            Ok(second) if name == "t" => put_clock(&mut mvcc, second),
+            Ok(second) => {
+                let path = format!("configmaps/n/{name}");
+                put_object(&mut mvcc, &path, json!({"data": number}), &[("kubectl", second)]);
+            }
+            Err(_) => {
+                put(
+                    &mut mvcc,
+                    &format!("/registry/secrets/n/{name}"),
+                    &format!("k8s:enc:{number}"),
+                );
+            }
+        }
+    }
+    let describe = |batch: &Value| {
+        let names = batch["keys"].as_array().unwrap().iter().map(|it| {
+            let name = it["key"].as_str().unwrap().rsplit('/').next().unwrap();
+            format!("{name}{}", if it["guess"] == true { "?" } else { "" })
+        });
+        let applies = batch["command"].as_str().unwrap().ends_with("--apply");
+        String::from_iter(names) + if applies { "!" } else { "" }
+    };
+    let edits = &search(&mvcc, Detail::Complete).json()["edits"];
+    Vec::from_iter(edits.as_array().unwrap().iter().map(describe)).join(" ")
+}
+
+#[test]
+fn an_encrypted_secret_does_not_split_an_apply() {
+    assert_eq!(batches_of("a1 S b1 a5 S b5"), "aS?b aS?b!");
+    assert_eq!(batches_of("a1 S T b1 a9 S t10 T b10"), "aS?T?b aS?T?b!");
+    // A guess never deletes an object before the user has seen the plan.
+    assert_eq!(batches_of("a1 b1 a5 S b5"), "ab aS?b");
+}
+
+#[test]
+fn an_encrypted_secret_at_either_end_of_an_apply_is_a_guess_that_needs_a_plan() {
+    assert_eq!(batches_of("S a1 S a5"), "S?a S?a");
+    assert_eq!(batches_of("a1 S a5 S"), "aS? aS?");
+    assert_eq!(batches_of("a1 S T a5 S T"), "aS?T? aS?T?");
+    assert_eq!(batches_of("t1 S T t11 S T"), "S?T? S?T?");
+}
+
+#[test]
+fn an_encrypted_secret_from_another_time_stays_apart() {
+    assert_eq!(batches_of("t1 a1 t11 S t21 a25 t31 S"), "a S a! S!");
+    assert_eq!(batches_of("a1 S S"), "aS? S!");
+    assert_eq!(batches_of(&format!("a1 {}S", "t1 ".repeat(60))), "a S");
 }
 
 #[test]

@@ -15,11 +15,15 @@ use crate::revert::limits::{
     BATCH_KEYS_NAMED_MAX, BATCH_KEYS_SHOWN, BATCHES_SHOWN, CREATIONS_SHOWN,
 };
 use crate::revert::report::keys;
-use crate::text::key_text;
+use crate::text::{KeySample, key_text};
 
 /// The flags that select keys and writes. The command of a batch has its own.
 const SELECTION: [&str; 6] = ["--key", "--prefix", "--namespace", "-n", "--except", "--cert-key"];
-const POLICY: [&str; 3] = ["--overwrite", "--delete-new", "--skip-leased"];
+const POLICY: [&str; 4] = ["--overwrite", "--delete-new", "--include-leased", "--skip-leased"];
+
+const GUESSED: &str =
+    "It is a guess that these objects belong here, because their writer is unknown";
+const LEASED: &str = "These keys have a lease, so they may be locks that a client holds";
 
 impl Found<'_> {
     /// Whether the listing has an edit that a user made.
@@ -55,8 +59,8 @@ impl Found<'_> {
     }
 
     pub(super) fn batch_entry(&self, batch: &Batch) -> Entry {
-        let Edit { at, writer, .. } = batch.first();
-        let by = writer.as_ref().map(|writer| format!(" by {}", key_text(&writer.name)));
+        let at = &batch.first().at;
+        let by = batch.writer().map(|writer| format!(" by {}", key_text(&writer.name)));
         let mut lines = vec![format!(
             "{}{}: {} written{}",
             revisions(at.revision, batch.last_revision()),
@@ -76,16 +80,17 @@ impl Found<'_> {
     }
 
     pub(super) fn batch_json(&self, batch: &Batch) -> Value {
-        let Edit { at, writer, .. } = batch.first();
+        let at = &batch.first().at;
         let describe = |edit: &Edit| {
             let (key, revision) = (key_text(&edit.key), edit.at.revision);
-            json!({"key": key, "revision": revision, "change": verb(edit)})
+            let is_guess = batch.is_guess(edit);
+            json!({"key": key, "revision": revision, "change": verb(edit), "guess": is_guess})
         };
         json!({
             "first_revision": at.revision,
             "last_revision": batch.last_revision(),
             "time": at.time_ns.map(seconds),
-            "writer": writer.as_ref().map(|writer| key_text(&writer.name)),
+            "writer": batch.writer().map(|writer| key_text(&writer.name)),
             "routine": !batch.is_by_user(),
             "keys": Vec::from_iter(batch.0.iter().map(describe)),
             "notes": self.batch_notes(batch),
@@ -110,6 +115,13 @@ impl Found<'_> {
             format!("To remove the new namespace with its objects: kubectl delete namespace {name}")
         }));
         let undone = self.undone_edits(batch);
+        let note = |text: &str, applies: &dyn Fn(&Edit) -> bool| {
+            let mut keys = KeySample::default();
+            undone.iter().filter(|edit| applies(edit)).for_each(|edit| keys.add(&edit.key));
+            keys.after(text)
+        };
+        notes.extend(note(GUESSED, &|edit| batch.is_guess(edit)));
+        notes.extend(note(LEASED, &|edit| edit.is_leased));
         let newest = undone.iter().filter_map(|edit| self.newest.get(&edit.key)).max();
         if !can_name(&undone) {
             notes.push("The command also undoes all later changes of the selected keys.".into());
@@ -136,9 +148,12 @@ impl Found<'_> {
         words.extend(undone.iter().map(|edit| format!("--key={}", command::word(&edit.key))));
         words.extend(undone.iter().any(|it| !it.is_creation).then(|| "--overwrite".to_owned()));
         words.extend(undone.iter().any(|it| it.is_creation).then(|| "--delete-new".to_owned()));
-        // Omit `--apply`, so that the user sees the plan first, if the command only deletes, or if
-        // it may overwrite writes from after the searched backup or snapshot.
-        let apply = if batch.has_update() && self.end.is_none() { " --apply" } else { "" };
+        // Omit `--apply`, so that the user sees the plan first, if the command only deletes, if it
+        // may overwrite writes from after the searched backup or snapshot, or if it may name a key
+        // that the user has not meant.
+        let is_doubtful = batch.is_doubtful() || undone.iter().any(|edit| edit.is_leased);
+        let is_safe = batch.has_update() && self.end.is_none() && !is_doubtful;
+        let apply = if is_safe { " --apply" } else { "" };
         Some(format!("{} --to-revision {before}{apply}", words.join(" ")))
     }
 
