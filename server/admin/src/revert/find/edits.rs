@@ -201,8 +201,11 @@ fn join_unreadable(batches: Vec<Batch>) -> Vec<Batch> {
         if batch.is_unreadable() {
             let back = joined.last().and_then(|earlier| distance(earlier, &batch));
             let ahead = rest.peek().and_then(|later| distance(&batch, later));
-            if ahead.is_some_and(|ahead| back.is_none_or(|back| ahead < back)) {
-                batch.0.extend(rest.next().into_iter().flat_map(|later| later.0));
+            let is_nearer = ahead.is_some_and(|ahead| back.is_none_or(|back| ahead < back));
+            if let Some(later) = rest.next_if(|_| is_nearer) {
+                // The run knows its time, whereas an unreadable object has only an estimate.
+                batch.0[0].at.time_ns = later.first().at.time_ns;
+                batch.0.extend(later.0);
             } else if let Some(earlier) = back.and(joined.last_mut()) {
                 earlier.0.append(&mut batch.0);
                 continue;

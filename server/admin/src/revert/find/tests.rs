@@ -214,6 +214,15 @@ fn an_encrypted_secret_at_either_end_of_an_apply_is_a_guess_that_needs_a_plan() 
 }
 
 #[test]
+fn an_apply_that_begins_with_an_encrypted_secret_has_the_time_of_its_writer() {
+    let mut mvcc = Mvcc::new();
+    put_clock(&mut mvcc, 1);
+    put(&mut mvcc, "/registry/secrets/n/a", "k8s:enc:");
+    put_object(&mut mvcc, "roles/n/a", json!({}), &[("kubectl", 9)]);
+    assert_eq!(search(&mvcc, Detail::Newest).json()["edits"][0]["time"], "1970-01-01T00:00:09Z");
+}
+
+#[test]
 fn an_encrypted_secret_from_another_time_stays_apart() {
     assert_eq!(batches_of("t1 a1 t11 S t21 a25 t31 S"), "a S a! S!");
     assert_eq!(batches_of("a1 S S"), "aS? S!");
