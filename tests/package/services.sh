@@ -34,6 +34,7 @@ check_cluster() {
     await_ready 1 2 3
     sed -e "s|^#ETCDCTL|ETCDCTL|; s|127.0.0.1:2379|$(endpoints 1 2 3)|; s|:2382|:$((CLIENT_PORT + 8))|" \
         -e "s|=/etc/|=$WORK/etc/|; s|///var/|//$WORK/var/|" "$EXAMPLES/backup.env" >"$WORK/etc/ringbolt/backup.env"
+    mkdir -p "$WORK/var/lib/ringbolt-backup"
     start_unit 4 "$UNITS/ringbolt-backup.service"
     wait_for "$PATIENCE" "the backup runner" curl -fs "http://127.0.0.1:$((CLIENT_PORT + 8))/healthz"
     wait_for "$PATIENCE" "a full backup" compgen -G "$WORK/var/lib/ringbolt-backup/full/*"

@@ -136,15 +136,14 @@ mixed() { # a cluster that was restored from format 1 goes on at the same locati
     succeeds admin restore --data-dir="$WORK/m1/data" --name=m1 --initial-cluster=m1=http://127.0.0.1:27103
     restart 1
     for _ in 1 2; do
-        ETCDCTL_USER=root:secret at 1 del /app/ --prefix >/dev/null
+        ETCDCTL_USER=root:secret at 1 del /app/a >/dev/null
         back_up --user=root:secret --keep=1 --keep-log=0s
     done
     kill_members 1
     succeeds admin verify --all
     expect_listed "5 $((8 + FENCE))" "5-7 $((8 + FENCE))-$((8 + FENCE))"
     succeeds restore 2 2
-    has_said '^warning: a new history came after revision 7 '
-    is_like_fixture "${FIXTURES[0]}" --to-time="$(sed -n 's/.*(--to-time \([^ ]*\) adds.*/\1/p' "$OUT")"
+    is_like_fixture "${FIXTURES[0]}" "$(admin list --json | jq -r '.resets[0].restore_with | sub(" "; "=")')"
 }
 
 record() { # writes the fixture; only for a new format, under a new name
@@ -210,7 +209,7 @@ cluster() { # leases and users that only the log has reach three members, though
     succeeds admin run --once --endpoints="$(endpoints 2 3 4)" --user=root:secret
     point=$(printf %x "$(answer 2 get none -w fields | field ClusterID)")
     kill_members 2 3 4
-    restore_is_refused "clusters .*$point.*--cluster-id"
+    restore_is_refused "^ *$point .* --cluster-id $point --to-time "
     succeeds restore 4 4 --cluster-id="$point"
     has_said "^revision +$((5 + 2 * FENCE))$"
     rm -rf "$WORK/m4"
@@ -334,7 +333,11 @@ encrypted() {
     restore_is_refused 'recipients is not a file of age private keys' --identity="$WORK/recipients"
     refuses 'not encrypted to any key' admin verify --all --identity="$WORK/other.key"
     succeeds admin verify --all --identity="$WORK/other.key" --identity="$WORK/two.key"
-    succeeds admin prune --keep=2
+    succeeds admin prune --keep=3
+    rm "$STORE"/digests/*
+    refuses 'has no digest.*--identity' admin prune --keep=2
+    succeeds admin prune --keep=2 --identity="$WORK/two.key"
+    expect_listed '7 9' '7-9'
     restores 8 --to-revision=8 --identity="$WORK/one.key"
 }
 
@@ -350,7 +353,16 @@ retention() {
     [ ! -e "$leftover" ] || fail "the leftover is still there"
     rm "$STORE/full/notes" || fail "pruning has deleted a foreign file"
     expect_listed '3 5 7 9' '3-9'
-    rm "${FULLS[3]}"
+    flip "${FULLS[3]}"
+    refuses "${FULLS[3]} is damaged" admin prune --keep=1
+    expect_listed '3 5 7 9' '3-9'
+    mv "${FULLS[3]}" "${FULLS[3]%.zst}_z1.zst"
+    mv "${LOG[2]}" "$WORK/segment"
+    refuses 'cannot read the newest backup' admin verify
+    refuses 'newest changes are missing' admin log
+    restore_is_refused 'cannot read the newest backup'
+    mv "$WORK/segment" "${LOG[2]}"
+    rm "${FULLS[3]%.zst}_z1.zst"
     succeeds admin prune --keep=2
     expect_listed '5 7' '5-9'
     succeeds admin prune --keep-log=0s

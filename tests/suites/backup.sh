@@ -15,7 +15,7 @@ export GO_CLIENT=$WORK/client # for the parts
 
 if [ $# != 1 ]; then
     # The longest come first.
-    PARTS=(cluster large secured full slow fork etcdutl emptied clock restarted forced checksums ranges unreadable listing keyspaces memory alone)
+    PARTS=(cluster large secured full slow fork etcdutl emptied clock restarted forced unmounted checksums ranges unreadable listing keyspaces memory alone)
     is_quick || PARTS=(broken "${PARTS[@]}")
     [ $# = 0 ] || PARTS=("$@")
     side_by_side 3 20 "${PARTS[@]}"
@@ -76,10 +76,17 @@ start_restored() { # start_restored [flags of restore]: as m4
 
 keys_of() { answer "$1" get "" --prefix -w fields | grep -aE '^"(Key|Value|.*[a-z]Revision|Version|Lease)"' | cksum; }
 
-expect_restored_like() { # expect_restored_like N: the newest backup has the keys of that member
-    start_restored
+expect_restored_like() { # expect_restored_like N [flags of restore]: the newest backup has the keys of that member
+    start_restored "${@:2}"
     [ "$(keys_of 4)" = "$(keys_of "$1")" ] || fail "the newest backup differs from m$1"
     kill_members 4
+}
+
+offered_flag() { # offered_flag STATE REVISION: as the refusal of a plain restore offers it
+    rm -rf "$WORK/m4"
+    ! backup restore --data-dir="$WORK/m4/data" >"$WORK/restore.out" 2>&1 || fail "an emptied store is restored"
+    grep -E " $1 .* $2 +[0-9]+ +--" "$WORK/restore.out" | sed 's/.* \(--[a-z-]*\) /\1=/' | grep . ||
+        fail "revision $2 is not offered: $(cat "$WORK/restore.out")"
 }
 
 expect_refusal() { # expect_refusal PATTERN FLAG...
@@ -301,7 +308,8 @@ part_etcdutl() {
     local n life fulls
     FLAGS=(--heartbeat-interval=50 --election-timeout=500)
     start_cluster 1 2 3
-    put 1 life first
+    # With fewer revisions than a start has log entries, the restored store would look newly founded.
+    for _ in {1..20}; do put 1 life first; done
     at 1 snapshot save "$WORK/snapshot" >/dev/null 2>&1
     start_runner "$(endpoints 1 2 3)"
     await_shipped 1
@@ -344,14 +352,19 @@ expect_resets() { # expect_resets "CAUSE REVISION KEYS"...: as `list` names them
         fail "other states are kept: $(backup list)"
 }
 
-expect_kept() { # expect_kept REVISION KEY VALUE: `list` and `restore` name a flag that restores it
+expect_kept() { # expect_kept REVISION KEY VALUE: `list` names a flag that restores it
     local flag
     flag=$(backup list --json | jq -r ".resets[] | select(.last_revision == $1).restore_with")
     backup list | grep -qF -- "$flag" || fail "the table lacks $flag"
-    rm -rf "$WORK/m4"
-    backup restore --data-dir="$WORK/m4/data" >"$WORK/restore.out" 2>&1
-    grep -q "revision $1 .*restore with $flag instead" "$WORK/restore.out" || fail "the newest state is restored silently"
     start_restored "${flag/ /=}"
+    expect_value 4 "$2" "$3"
+    kill_members 4
+}
+
+expect_offered() { # expect_offered REVISION KEY VALUE: a plain restore refuses, with a flag that restores it
+    local flag
+    flag=$(offered_flag 'before a reset' "$1")
+    start_restored "$flag"
     expect_value 4 "$2" "$3"
     kill_members 4
 }
@@ -372,14 +385,15 @@ part_emptied() {
     prune_twice
     lose_disk
     prune_twice
-    expect_kept 3 life second
+    expect_offered 3 life second
     grep -q "Restored revision 3 " "$WORK/restore.out" || fail "another revision is restored"
     for _ in 1 2; do put 1 life third; done
     prune_twice
     kill_members 1
     expect_resets 'new history 5 1' 'new history 3 1'
-    expect_kept 5 life first
-    expect_kept 3 life second
+    expect_offered 5 life first
+    expect_offered 3 life second
+    [ "$(backup verify 2>/dev/null | awk 'NR > 1 { print $5 }' | xargs)" = '3 3 5' ] || fail "verify skips an offered state"
     backup prune --keep=1 --keep-resets=1 >/dev/null
     expect_kept 3 life second
 }
@@ -396,10 +410,10 @@ part_clock() {
     for life in second third; do
         put 1 life $life
         prune_twice
-        expect_restored_like 1
+        expect_restored_like 1 "$(offered_flag newest "$(revision_of 1)")"
     done
     expect_resets 'new history 5 1'
-    [ "$(backup list --json | jq -c '[.fulls[].revision]')" = '[5,3]' ] || fail "other backups stay: $(backup list)"
+    [ "$(backup list --json | jq -c '[.fulls[].revision]')" = '[5,2,3]' ] || fail "other backups stay: $(backup list)"
 }
 
 # Each start in memory mode is empty, and has a higher revision than all before.
@@ -418,7 +432,7 @@ part_restarted() {
     kill_members 1
     FLAGS=()
     expect_resets "loss $revision 1"
-    expect_kept "$revision" precious value
+    expect_offered "$revision" precious value
 }
 
 # The log goes on through --force-new-cluster. Clients see its fence, which no backup has at first.
@@ -482,6 +496,36 @@ part_full_mounted() {
     expect_restored_like 1
     kill_members 1
     umount "$STORE"
+}
+
+# The volume of the backups is not mounted at first, and later goes away under the runner.
+
+part_unmounted() {
+    unshare -m true 2>/dev/null || { not_checked "a volume that is not mounted, which needs root"; return; }
+    unshare -m bash "$0" unmounted_alone
+}
+
+part_unmounted_alone() {
+    local volume=$WORK/volume
+    STORE=$volume/backups/main
+    mkdir "$volume"
+    start_cluster 1
+    expect_refusal 'does not exist; mount' --once --endpoints="$(client_url 1)"
+    # The disk below the volume has the same folders, as an earlier release may have left them.
+    mkdir -p "$STORE"/{full,log,uploads} "$WORK/disk/backups"
+    mount --bind "$WORK/disk" "$volume"
+    start_runner "$(client_url 1)"
+    await_shipped 1
+    umount --lazy "$volume"
+    put 1 while unmounted
+    await_log 'not mounted any more'
+    [ -z "$(must find "$volume" -type f)" ] || fail "the runner writes below the volume"
+    mount --bind "$WORK/disk" "$volume"
+    await_shipped 1
+    stop_runner
+    expect_restored_like 1
+    kill_members 1
+    umount "$volume"
 }
 
 # Over a slow link.

@@ -136,6 +136,7 @@ check_processes() {
     export ETCDCTL_CACERT=$TLS/ca.crt ETCDCTL_CERT=$TLS/client.crt ETCDCTL_KEY=$TLS/client.key
     put 1 greeting hello
     expect_value 2 greeting hello
+    mkdir -p "$WORK/backups"
     start_pod 4 "$WORK/runner.json"
     await_probe 4 "$WORK/runner.json" readinessProbe
     ! curl -fs --cacert "$TLS/ca.crt" --cert "$TLS/client.crt" --key "$TLS/client.key" \

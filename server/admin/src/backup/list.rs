@@ -9,7 +9,7 @@ use ringbolt_proto::ringboltpb::Position;
 use serde_json::{Value, json};
 
 use super::archive::{Cause, Chains, Link, Object, Order, Resets, is_same_state, timestamp};
-use super::source::{ClusterChoice, Source, SourceOptions, seconds, table};
+use super::source::{ClusterChoice, Source, SourceOptions, keys_text, seconds, table};
 use crate::cli::print;
 
 /// The flags of `backup list`.
@@ -210,10 +210,6 @@ fn kept_table(kept: &[Kept]) -> String {
         ]);
     }
     if kept.is_empty() { String::new() } else { format!("\n{}\n", rows.trim_fmt()) }
-}
-
-fn keys_text(position: &Position) -> String {
-    position.keys.map_or_else(|| "-".into(), |keys| keys.to_string())
 }
 
 fn history_id(position: &Position) -> Option<String> {

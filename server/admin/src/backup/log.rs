@@ -14,7 +14,7 @@ use ringbolt_engine::state::{Command, Envelope};
 use serde_json::json;
 
 use super::archive::{Chains, Decryption, Link, Object, Order, ReadError, timestamp};
-use super::choice::{last_ns, only_cluster};
+use super::choice::{last_ns, only_cluster, unreadable_newest};
 use super::coverage::Coverage;
 use super::list::{Status, stretches};
 use super::replay::{Applied, Failure, Stop, events_after, replay};
@@ -132,7 +132,18 @@ pub fn run(options: &Options) -> Result<(), String> {
             }
         }
     }
-    listing.finish(chains, usable.iter().all(|it| *it))
+    listing.finish(chains, usable.iter().all(|it| *it))?;
+    check_newest(&source, options)
+}
+
+/// Checks that a list without `--until` has reached the newest backup.
+fn check_newest(source: &Source, options: &Options) -> Result<(), String> {
+    match unreadable_newest(source, options.cluster) {
+        Some(cause) if options.until.is_none() => {
+            Err(format!("the newest changes are missing from this list, because {cause}"))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Chooses the objects to replay: a full backup, from before the segment `first` if possible so

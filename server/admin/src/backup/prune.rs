@@ -3,7 +3,7 @@
 use indicatif::HumanBytes;
 use ringbolt_server::cli::progress;
 
-use super::archive::{Pruned, Retention};
+use super::archive::{Decryption, Evidence, Expired, Pruned, Retention};
 use super::source::{SourceOptions, seconds, table, warn};
 use crate::cli::print;
 
@@ -14,6 +14,8 @@ pub struct Options {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    decryption: Decryption,
+    #[command(flatten)]
     source: SourceOptions,
     #[command(flatten)]
     retention: Retention,
@@ -22,10 +24,14 @@ pub struct Options {
 /// Runs the command.
 ///
 /// # Errors
-/// The store failed. What is left can be restored.
+/// The store failed, or a backup that stays has not proved to be intact. Nothing is lost.
 pub fn run(options: &Options) -> Result<(), String> {
     let (archive, runtime) = (options.source.archive()?, crate::runtime()?);
-    let expired = runtime.block_on(archive.expired(&options.retention))?;
+    let evidence = Evidence { identities: options.decryption.identities()?, read_back: None };
+    let expired = runtime.block_on(Expired::find(&archive, &options.retention, &evidence))?;
+    if expired.is_unchecked {
+        warn("these credentials cannot read the backups, so those that stay were not checked");
+    }
     if !options.retention.is_set() {
         warn("without --keep, --thin or --keep-log, all backups are kept");
     }
@@ -35,7 +41,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     let Pruned { fulls, segments, leftovers, bytes } = expired.counts();
     if !options.dry_run {
         let bar = progress::count("deleting", Some(expired.objects.len() as u64));
-        runtime.block_on(archive.delete(&expired, &bar))?;
+        runtime.block_on(expired.delete(&archive, &bar))?;
     }
     let mut report = table(&["cluster", "full backup", "revision", "size"]);
     for full in expired.objects.iter().rev().filter(|object| object.is_full()) {
@@ -51,5 +57,6 @@ pub fn run(options: &Options) -> Result<(), String> {
         "{verb} {fulls} full backups, {segments} log segments and {leftovers} unfinished uploads: \
          {}.\n",
         HumanBytes(bytes)
-    ))
+    ))?;
+    expired.require_proofs()
 }

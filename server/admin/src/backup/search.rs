@@ -58,6 +58,7 @@ pub struct Search<'a> {
     /// Pairs of an object and a segment that seemed to continue it, but does not.
     false_links: BTreeSet<(usize, usize)>,
     lacks_key: bool,
+    resets_max: usize,
 }
 
 impl<'a> Search<'a> {
@@ -75,7 +76,14 @@ impl<'a> Search<'a> {
             unusable,
             false_links,
             lacks_key: false,
+            resets_max: usize::MAX,
         }
+    }
+
+    /// Looks for a revision only among the states that follow at most this many resets.
+    #[must_use]
+    pub fn after_at_most(self, resets_max: usize) -> Search<'a> {
+        Search { resets_max, ..self }
     }
 
     /// Builds the state of `goal`.
@@ -273,6 +281,7 @@ impl<'a> Search<'a> {
         if prefers_log {
             // If the revision was used again after a reset, restore its latest use.
             let resets = Resets::of(self.chains);
+            targets.retain(|number| resets.count_before(*number) <= self.resets_max);
             let latest = targets.iter().map(|number| resets.count_before(*number)).max();
             targets.retain(|number| Some(resets.count_before(*number)) == latest);
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use comfy_table::Table;
 use comfy_table::presets::{NOTHING, UTF8_FULL_CONDENSED};
 use ringbolt_connect::number::GoDuration;
+use ringbolt_proto::ringboltpb::Position;
 use tokio::runtime::Runtime;
 
 use super::archive::{Archive, Catalog, Chains, Location, StoreOptions, now_ns, timestamp};
@@ -114,6 +115,11 @@ fn advice_for_file(path: &Path) -> String {
 /// A time as RFC 3339, cut to whole seconds.
 pub fn seconds(time_ns: u64) -> String {
     format!("{:.0}", timestamp(time_ns))
+}
+
+/// The number of keys for a table. Early releases did not record it.
+pub(super) fn keys_text(position: &Position) -> String {
+    position.keys.map_or_else(|| "-".into(), |keys| keys.to_string())
 }
 
 /// How long ago a time was, such as `1h5m0s ago`.

@@ -9,7 +9,8 @@ use ringbolt_engine::state::State;
 use ringbolt_proto::ringboltpb::Position;
 
 use super::archive::limits::FUTURE_NS;
-use super::archive::{Chains, Decryption, Link, now_ns};
+use super::archive::{Chains, Decryption, Link, Resets, now_ns};
+use super::choice::{clusters, emptied_refusal, unreadable_newest};
 use super::coverage::Coverage;
 use super::replay::Stop;
 use super::search::{Goal, Search};
@@ -45,7 +46,11 @@ pub fn run(options: &Options) -> Result<(), String> {
     let (archive, identities) = (options.source.archive()?, options.decryption.identities()?);
     let source = Source::open(archive)?;
     let (mut report, mut problems, mut ends) = (table(&HEADER), Vec::new(), Vec::new());
-    for chains in source.chosen(options.cluster)? {
+    problems.extend(unreadable_newest(&source, options.cluster));
+    for chains in clusters(&source, options.cluster)? {
+        if let Some(refusal) = emptied_refusal(chains) {
+            warn(&format!("a restore will ask for a choice: {refusal}\n"));
+        }
         let mut search = Search::new(&source, &identities, chains);
         if options.all {
             ends.extend(verify_all(&mut search, chains, &mut report)?);
@@ -60,6 +65,10 @@ pub fn run(options: &Options) -> Result<(), String> {
                 ends.extend(Coverage::of(chains).end());
             }
             Err(problem) => problems.push(problem),
+        }
+        if !search.lacks_key() {
+            let search = Search::new(&source, &identities, chains);
+            problems.extend(verify_emptied(search, chains, &mut report)?);
         }
     }
     if !report.is_empty() {
@@ -140,6 +149,22 @@ pub(super) fn verify_all(
         }
     }
     Ok(chains.newest(|number| is_verified[number]).map(|number| chains.objects()[number].end))
+}
+
+/// Verifies the states from before the store was emptied, which a restore offers beside the newest.
+/// Returns the problems.
+fn verify_emptied(
+    mut search: Search<'_>,
+    chains: &Chains,
+    report: &mut Table,
+) -> Result<Vec<String>, String> {
+    let routes = search.routes(Goal::Newest);
+    for route in Resets::of(chains).emptied().iter().filter_map(|it| routes.to(it.number)) {
+        if let Some(state) = search.attempt(&route, Stop::End)? {
+            add_row(report, chains, &route, &state);
+        }
+    }
+    Ok(search.problems)
 }
 
 fn add_row(report: &mut Table, chains: &Chains, route: &[usize], state: &State) {

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use ringbolt_proto::ringboltpb::Position;
 
 use super::limits::CLOCK_SKEW_NS;
-use super::name::{Object, Start, has_hash, is_same_entry, is_same_state};
+use super::name::{Foreign, Object, Start, has_hash, is_same_entry, is_same_state};
 use super::order::Order;
 
 /// The objects at a location, at the time of one listing.
@@ -102,6 +102,11 @@ impl Catalog {
     #[must_use]
     pub fn unknown(&self) -> &[String] {
         &self.unknown
+    }
+
+    /// The unknown objects that seem to be backups of a later release.
+    pub fn foreign(&self) -> impl Iterator<Item = Foreign<'_>> {
+        self.unknown.iter().filter_map(|name| Foreign::parse(name))
     }
 
     /// The newest position of a cluster that a full backup and the log after it reach.
@@ -261,6 +266,16 @@ impl Chains {
         let latest = numbers.max_by_key(|number| self.objects[*number].end.time_ns)?;
         let follows = self.descendants(latest, Link::Inside);
         (latest..self.objects.len()).rfind(|number| follows[*number] && counts(*number))
+    }
+
+    /// Whether the time at the end of an object selects its state. It may not if a clock has gone
+    /// back across that time.
+    #[must_use]
+    pub fn has_unique_time(&self, number: usize) -> bool {
+        let (end, own) = (&self.objects[number].end, self.orders[number]);
+        self.objects.iter().zip(&self.orders).all(|(other, order)| {
+            (*order <= own) == (other.end.time_ns <= end.time_ns) || is_same_state(&other.end, end)
+        })
     }
 
     /// The restorable object with the highest revision, if that is above the one of `number`.

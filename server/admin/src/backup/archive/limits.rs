@@ -76,9 +76,12 @@ pub const CLOCK_SKEW_NS: u64 = 1_000_000_000;
 pub const FUTURE_NS: u64 = 60 * 1_000_000_000;
 /// Unusable objects that one restore tries to get around.
 pub const DETOURS_MAX: usize = 16;
-/// Maximum number of states from before a reset (a new history or lost writes) that a restore
-/// suggests as alternatives.
+/// Maximum number of states from before a reset (a new history or lost writes) that a refusal
+/// offers.
 pub const LAST_STATES_NAMED_MAX: usize = 5;
+/// How long a store must have been written to after a reset, before a restore takes its newest
+/// state without asking. An accident on a Friday must still be in doubt after a long weekend.
+pub const SETTLING_NS: u64 = 7 * 24 * 3600 * 1_000_000_000;
 /// How far a restore by default bumps the revision (its *fence*) above the newest revision in the
 /// backups.
 pub const FENCE_REVISIONS: i64 = 100_000_000_000;

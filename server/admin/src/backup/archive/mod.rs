@@ -13,11 +13,13 @@
 //! Objects never change, and there is no index of them: their names are the catalog.
 
 mod catalog;
+mod digests;
 mod format;
 mod keys;
 pub mod limits;
 mod name;
 mod order;
+mod pruning;
 mod reader;
 mod resets;
 mod retention;
@@ -26,8 +28,6 @@ mod writer;
 
 use std::fmt;
 
-use aws_lc_rs::digest::Digest;
-use indicatif::ProgressBar;
 use ringbolt_proto::ringboltpb::Position;
 use tokio::runtime::Handle;
 use tokio::task::{block_in_place, spawn_blocking};
@@ -39,13 +39,15 @@ pub use limits::SEGMENT_BYTES;
 pub use name::{Format, Start};
 pub use name::{Lineage, Object, has_hash, is_same_state, now_ns, timestamp};
 pub use order::Order;
+pub use pruning::{Evidence, Expired, Pruned};
 pub use reader::{Logged, ReadError, Reader};
 pub use resets::{Cause, Resets};
 pub use retention::Retention;
 pub use store::{Location, StoreOptions};
 pub use writer::{FullWriter, SealedSegment, SegmentWriter, Stored};
 
-use store::{Listed, Store};
+use digests::Digest;
+use store::Store;
 
 /// The backups at one location. Its futures may be dropped at any time.
 #[derive(Clone)]
@@ -58,28 +60,8 @@ pub struct Archive {
 pub struct Fingerprint {
     /// The stored object's name and size.
     pub object: Object,
-    /// The SHA-256 of the stored bytes, which only their writer knows.
+    /// The SHA-256 of the stored bytes, if it is known.
     pub digest: Option<Digest>,
-}
-
-/// What a pruning will delete.
-pub struct Expired {
-    /// Full backups and segments, in an order of deletion that keeps the rest restorable.
-    pub objects: Vec<Object>,
-    leftovers: Vec<Listed>,
-}
-
-/// How much a pruning deletes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pruned {
-    /// The number of full backups.
-    pub fulls: usize,
-    /// The number of log segments.
-    pub segments: usize,
-    /// The number of uploads whose writer was killed.
-    pub leftovers: usize,
-    /// The size of all these, without the parts of multipart uploads.
-    pub bytes: u64,
 }
 
 impl Archive {
@@ -94,7 +76,7 @@ impl Archive {
     /// Creates the directory of a local location. A writer calls it once, first.
     ///
     /// # Errors
-    /// The directory cannot be created.
+    /// The directory cannot be created, or its volume is not mounted.
     pub async fn prepare(&self) -> Result<(), String> {
         self.store.prepare().await
     }
@@ -132,9 +114,13 @@ impl Archive {
         read.await.map_err(|error| ReadError::Fatal(error.to_string()))?
     }
 
-    /// Whether the credentials lack the right to read an object.
-    pub async fn denies_reading(&self, object: &Object) -> bool {
-        self.store.denies_reading(&object.name).await
+    /// Whether the credentials are write-only: reading is denied for `full` and for the oldest
+    /// backup too. If it is denied only for newer ones, as after a change of the bucket's
+    /// encryption key, a pruning would delete the last readable backups.
+    pub async fn is_write_only(&self, full: &Object) -> bool {
+        let Ok(fulls) = self.fulls().await else { return false };
+        let oldest = fulls.iter().min_by_key(|other| other.own_order()).unwrap_or(full);
+        self.store.denies_reading(&full.name).await && self.store.denies_reading(&oldest.name).await
     }
 
     /// Starts to store the full backup at `at`.
@@ -158,70 +144,11 @@ impl Archive {
         self.store.begin(&segment.name).await?.finish(segment.data.clone()).await?;
         Ok(Stored { name: segment.name.clone(), bytes: segment.data.len() as u64 })
     }
-
-    /// Deletes what `retention` does not keep, and the leftovers of killed uploads.
-    ///
-    /// # Errors
-    /// The store failed. What is left can be restored.
-    pub async fn prune(&self, retention: &Retention) -> Result<Pruned, String> {
-        let expired = self.expired(retention).await?;
-        self.delete(&expired, &ProgressBar::hidden()).await?;
-        Ok(expired.counts())
-    }
-
-    /// Finds what [`Archive::prune`] would delete.
-    ///
-    /// # Errors
-    /// The store failed.
-    pub async fn expired(&self, retention: &Retention) -> Result<Expired, String> {
-        let mut objects = Vec::new();
-        if retention.is_set() {
-            for chains in self.catalog().await?.chains() {
-                let expired = block_in_place(|| retention.expired(chains, name::now_ns()));
-                objects.extend(expired.into_iter().cloned());
-            }
-        }
-        Ok(Expired { objects, leftovers: self.store.leftovers().await? })
-    }
-
-    /// Deletes what [`Archive::expired`] has found, and counts the objects on `progress`.
-    ///
-    /// # Errors
-    /// As [`Archive::prune`].
-    pub async fn delete(&self, expired: &Expired, progress: &ProgressBar) -> Result<(), String> {
-        // The objects of one batch are deleted in any order. The log must go before the full
-        // backups (RT4), so a batch never mixes the two kinds.
-        let kinds = expired.objects.chunk_by(|a, b| a.is_full() == b.is_full());
-        for objects in kinds.flat_map(|kind| kind.chunks(limits::DELETE_OBJECTS_MAX)) {
-            let names: Vec<_> = objects.iter().map(|object| object.name.clone()).collect();
-            self.store.delete(names).await?;
-            progress.inc(objects.len() as u64);
-        }
-        for leftover in &expired.leftovers {
-            self.store.delete_leftover(leftover).await?;
-        }
-        Ok(())
-    }
 }
 
 impl fmt::Display for Archive {
     /// The location's URL.
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.store.fmt(out)
-    }
-}
-
-impl Expired {
-    /// The numbers of objects, and their size.
-    #[must_use]
-    pub fn counts(&self) -> Pruned {
-        let fulls = self.objects.iter().filter(|object| object.is_full()).count();
-        let objects = self.objects.iter().map(|object| object.bytes);
-        Pruned {
-            fulls,
-            segments: self.objects.len() - fulls,
-            leftovers: self.leftovers.len(),
-            bytes: objects.chain(self.leftovers.iter().map(|leftover| leftover.bytes)).sum(),
-        }
     }
 }

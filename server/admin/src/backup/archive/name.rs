@@ -23,10 +23,14 @@
 //! The formats differ only in these names. A release that knows only format 1 neither reads nor
 //! deletes an object of format 2. Format 2 omits `_after` and `_cCOMPACTED`, so that its new fields
 //! fit into a file name's 255 bytes.
+//!
+//! Every later format must begin with `TIME_CLUSTER_` too, and must not merely append to a name of
+//! these formats. This release then notices newer backups that it cannot read ([`Foreign`]).
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::TimeZone;
+use ringbolt_engine::Revision;
 use ringbolt_engine::limits::COUNTER_MAX;
 use ringbolt_engine::state::RollingHash;
 use ringbolt_proto::ringboltpb::Position;
@@ -37,6 +41,8 @@ use super::order::Order;
 pub(super) const FULL: &str = "full";
 /// The folder of the log segments.
 pub(super) const LOG: &str = "log";
+/// The folder of the digests of encrypted full backups.
+pub(super) const DIGESTS: &str = "digests";
 /// The folder of the uploads in progress.
 pub(super) const UPLOADS: &str = "uploads";
 
@@ -78,6 +84,17 @@ pub struct Lineage {
     pub logical_ns: Option<u64>,
 }
 
+/// An object whose name begins like that of a backup, but is of no known format.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Foreign<'a> {
+    /// The name below the location, with its folder.
+    pub name: &'a str,
+    /// The cluster that the name gives.
+    pub cluster_id: u64,
+    /// The time that the name begins with. Unit: nanoseconds since the Unix epoch.
+    pub time_ns: u64,
+}
+
 /// The version of a name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -91,6 +108,18 @@ impl Start {
     pub(super) fn of(position: &Position) -> Start {
         let Position { index, revision, rolling_hash: hash, time_ns, .. } = *position;
         Start { index, revision, hash, time_ns }
+    }
+}
+
+impl Foreign<'_> {
+    /// Reads a name that [`Object::parse`] has rejected. `None` for a stray file, which includes a
+    /// known name with a suffix, such as the `.partial` of a copying tool.
+    pub(super) fn parse(name: &str) -> Option<Foreign<'_>> {
+        let mut fields = name.split_once('/')?.1.split('_');
+        let (time_ns, cluster_id) = (parse_time(fields.next()?)?, hex(fields.next()?)?);
+        let mut ends = name.match_indices(".zst").map(|(at, suffix)| at + suffix.len());
+        let has_known_start = ends.any(|end| Object::parse(&name[..end], 0).is_some());
+        (!has_known_start).then_some(Foreign { name, cluster_id, time_ns })
     }
 }
 
@@ -197,6 +226,13 @@ impl Object {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.after.is_none()
+    }
+
+    /// Whether the store has no keys at the object's end. If the number of keys is unknown, only a
+    /// store that was never written to is known to be empty.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.end.keys.map_or(self.end.revision <= Revision::FIRST.0, |keys| keys == 0)
     }
 
     /// True if reading it takes a private key.

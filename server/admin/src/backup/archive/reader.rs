@@ -216,7 +216,7 @@ pub(super) fn read_back(
         found.update(&fetcher.next_piece()?);
     }
     match digest {
-        Some(digest) if digest.as_ref() != found.finish().as_ref() => {
+        Some(digest) if digest != found.finish().as_ref() => {
             Err(ReadError::damaged("it differs from what was written"))
         }
         _ => Ok(()),

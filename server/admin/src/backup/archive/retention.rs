@@ -7,7 +7,9 @@
 //! * RT4: the log is deleted from its end, and full backups last, so that an interrupted pruning
 //!   leaves nothing that it made unrestorable.
 //! * RT5: the last state with keys before each reset stays, with its route and what shows the
-//!   reset.
+//!   reset. So does the newest state with keys.
+//! * RT6: the first backup of an emptied store stays as long as the state before it, because it
+//!   shows a restore for how long the new store has been in use.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -17,7 +19,7 @@ use ringbolt_connect::quantity;
 use super::catalog::{Chains, Link};
 use super::limits::FUTURE_NS;
 use super::name::Object;
-use super::resets::Resets;
+use super::resets::{LastState, Resets};
 
 const HOUR_NS: u64 = 3600 * 1_000_000_000;
 const DAY_NS: u64 = 24 * HOUR_NS;
@@ -99,12 +101,16 @@ impl Retention {
         let newest = newest.unwrap_or(newest_full);
         let mut ends =
             Vec::from_iter(chains.highest_above(newest, &all).into_iter().chain([newest]));
+        ends.extend(chains.newest(|number| all.is_certain(number) && !objects[number].is_empty()));
         let resets = Resets::of(chains);
-        for state in resets.states().iter().rev().take(self.keep_resets.unwrap_or(usize::MAX)) {
+        for state in self.states_before(&resets) {
             ends.extend(state.companions.iter().chain([&state.number]));
         }
         for number in ends.into_iter().filter_map(|end| all.to(end)).flatten() {
             stays[number] = true;
+        }
+        if let Some((_, first)) = resets.last_emptying().filter(|(before, _)| stays[*before]) {
+            all.to(first).into_iter().flatten().for_each(|number| stays[number] = true);
         }
 
         // Ages count from the newest backup, so that nothing expires while no runner is at work.
@@ -124,6 +130,15 @@ impl Retention {
             }
         }
         Some(stays)
+    }
+
+    /// The states from before resets that stay. A store that is emptied again and again must not
+    /// push out its last good state, so the largest state that is still missed does not count
+    /// against `--keep-resets`, unless that is 0.
+    fn states_before<'a>(&self, resets: &'a Resets<'_>) -> impl Iterator<Item = &'a LastState> {
+        let count = self.keep_resets.unwrap_or(usize::MAX);
+        let largest = resets.emptied().into_iter().min_by_key(|it| Reverse(resets.keys_of(it)));
+        resets.states().iter().rev().take(count).chain(largest.filter(|_| count > 0))
     }
 
     fn thins(&self) -> bool {

@@ -7,7 +7,6 @@ use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{Bytes, BytesMut};
 use ringbolt_proto::ringboltpb::{Entry, Position};
 
-use super::Fingerprint;
 use super::format::{Encoder, Kind};
 use super::keys::Recipients;
 use super::limits::{
@@ -15,6 +14,7 @@ use super::limits::{
 };
 use super::name::{Format, Lineage, Object, Start};
 use super::store::{Store, Upload};
+use super::{Fingerprint, digests};
 
 /// An object that is complete and durable.
 #[derive(Clone, Debug)]
@@ -28,6 +28,7 @@ pub struct Stored {
 /// A full backup on its way to the store. It appears with [`FullWriter::finish`], and never if the
 /// writer is dropped. After an error the writer must be dropped.
 pub struct FullWriter {
+    store: Store,
     packer: Packer,
     upload: Upload,
     stored: Stored,
@@ -81,6 +82,7 @@ impl FullWriter {
         let upload = store.begin(&name).await?;
         let stored = Stored { name, bytes: 0 };
         Ok(FullWriter {
+            store: store.clone(),
             packer,
             upload,
             stored,
@@ -130,10 +132,14 @@ impl FullWriter {
         while rest.len() > PART_BYTES {
             self.upload.part(rest.split_to(PART_BYTES)).await?;
         }
-        self.upload.finish(rest).await?;
         let object = Object::parse(&self.stored.name, self.stored.bytes);
         let object = object.expect("the name was checked at the beginning");
-        Ok(Fingerprint { object, digest: Some(self.digest.finish()) })
+        let digest = self.digest.finish().as_ref().try_into().expect("it is a SHA-256");
+        if object.is_encrypted() {
+            digests::put(&self.store, &object, &digest).await?;
+        }
+        self.upload.finish(rest).await?;
+        Ok(Fingerprint { object, digest: Some(digest) })
     }
 
     async fn record(&mut self, kind: Kind, body: &[u8]) -> Result<(), String> {

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use indicatif::ProgressBar;
 use ringbolt_connect::number::GoDuration;
 use ringbolt_proto::ringboltpb::{FullResponse, Position};
 use ringbolt_server::cli::progress;
@@ -10,7 +11,7 @@ use ringbolt_server::log;
 use super::chain::{ShipError, Target};
 use super::metrics::Progress;
 use super::read_back::{self, Readability};
-use crate::backup::archive::{Lineage, Retention};
+use crate::backup::archive::{Evidence, Expired, Lineage, Retention};
 use crate::client::Responses;
 
 /// Stores the rest of a `Backup/Full` call, which has at most `size` bytes. Returns `position`.
@@ -64,11 +65,15 @@ pub(super) async fn prune(target: Target) -> Result<bool, String> {
         Readability::Unreadable => &Retention::default(),
         _ => &target.retention,
     };
-    let pruned = target.archive.prune(retention).await.inspect_err(|error| {
+    let evidence = Evidence { read_back: target.read_back.take_just_read(), ..Evidence::default() };
+    let report = |error: &String| {
         target.metrics.values().prune_errors += 1;
         let text = "pruning failed; it is tried again after the next full backup or failed write";
         log::warn(text, vec![("error", error.as_str().into())]);
-    })?;
+    };
+    let expired = Expired::find(&target.archive, retention, &evidence).await.inspect_err(report)?;
+    expired.delete(&target.archive, &ProgressBar::hidden()).await.inspect_err(report)?;
+    let pruned = expired.counts();
     let has_deleted = pruned.fulls + pruned.segments + pruned.leftovers > 0;
     if has_deleted {
         let fields = vec![
@@ -79,5 +84,6 @@ pub(super) async fn prune(target: Target) -> Result<bool, String> {
         ];
         log::info("pruned old backups", fields);
     }
+    expired.require_proofs().inspect_err(report)?;
     Ok(has_deleted)
 }

@@ -41,6 +41,8 @@ struct State {
     has_started: bool,
     /// A whole backup of this process has come back, so no further one is read.
     is_proven: bool,
+    /// The name of that backup, until a pruning has relied on it.
+    just_read: Option<String>,
 }
 
 impl ReadBack {
@@ -55,6 +57,12 @@ impl ReadBack {
     /// Notes a full backup that this process has stored.
     pub fn stored(&self, full: Fingerprint) {
         self.state().waiting = Some(full);
+    }
+
+    /// The name of the backup that has just come back intact. It is returned only once, so that a
+    /// later pruning reads the backup again.
+    pub fn take_just_read(&self) -> Option<String> {
+        self.state().just_read.take()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -94,7 +102,10 @@ async fn read(target: &Target, full: Fingerprint) -> Option<Readability> {
     let (archive, name) = (&target.archive, full.object.name.clone());
     let cause = match archive.read_back(full.clone()).await {
         Ok(()) => {
-            target.read_back.state().is_proven = full.digest.is_some();
+            if full.digest.is_some() {
+                let mut state = target.read_back.state();
+                (state.is_proven, state.just_read) = (true, Some(name.clone()));
+            }
             log::info("the stored backup is readable", vec![("name", name.into())]);
             return Some(Readability::Readable);
         }
@@ -102,7 +113,7 @@ async fn read(target: &Target, full: Fingerprint) -> Option<Readability> {
             log::warn("the backup to be read back is gone", vec![("name", name.into())]);
             return None;
         }
-        Err(ReadError::Fatal(cause)) if is_write_only(archive, &full.object).await => {
+        Err(ReadError::Fatal(cause)) if archive.is_write_only(&full.object).await => {
             let text = "these credentials cannot read the backups, so nothing has checked that \
                         they can be restored; run `backup verify` with credentials that can";
             log::warn(text, vec![("error", cause.into())]);
@@ -128,13 +139,4 @@ async fn read(target: &Target, full: Fingerprint) -> Option<Readability> {
 
 async fn is_unlisted(archive: &Archive, full: &Object) -> bool {
     archive.fulls().await.is_ok_and(|fulls| fulls.iter().all(|other| other.name != full.name))
-}
-
-/// Whether the credentials are write-only: reading is denied for `full` and for the oldest backup
-/// too. If it is denied only for newer ones, as after a change of the bucket's encryption key, a
-/// pruning would delete the last readable backups.
-async fn is_write_only(archive: &Archive, full: &Object) -> bool {
-    let Ok(fulls) = archive.fulls().await else { return false };
-    let oldest = fulls.iter().min_by_key(|other| other.own_order()).unwrap_or(full);
-    archive.denies_reading(full).await && archive.denies_reading(oldest).await
 }

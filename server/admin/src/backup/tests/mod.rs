@@ -1,7 +1,9 @@
 //! Tests of the stored backups, with objects that are built from a `State` in a directory.
 
+mod choice;
 mod clocks;
 mod objects;
+mod proofs;
 mod resets;
 mod retention;
 mod routes;
@@ -10,6 +12,7 @@ mod times;
 use std::fs;
 use std::path::PathBuf;
 
+use indicatif::ProgressBar;
 use ringbolt_engine::mvcc::ExportCursor;
 use ringbolt_engine::mvcc::ExportForm;
 use ringbolt_engine::state::{Command, Envelope, RollingHash, State, StateConfig};
@@ -18,7 +21,10 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequ
 use ringbolt_proto::ringboltpb::{Entry, Position};
 use tokio::runtime::Runtime;
 
-use super::archive::{Archive, Identities, Lineage, Location, Recipients, SegmentWriter, has_hash};
+use super::archive::{
+    Archive, Evidence, Expired, Identities, Lineage, Location, Recipients, Retention,
+    SegmentWriter, has_hash,
+};
 use super::search::{Goal, Search};
 use super::source::Source;
 
@@ -150,6 +156,15 @@ impl Place {
             self.root.join(stored.unwrap().name)
         };
         bounds.array_windows().map(store).collect()
+    }
+
+    /// Prunes without a private key.
+    fn prune(&self, retention: &Retention) -> Expired {
+        let evidence = Evidence::default();
+        let expired = self.runtime.block_on(Expired::find(&self.archive, retention, &evidence));
+        let expired = expired.unwrap();
+        self.runtime.block_on(expired.delete(&self.archive, &ProgressBar::hidden())).unwrap();
+        expired
     }
 
     fn source(&self) -> Source {

@@ -186,7 +186,7 @@ fn pruning_removes_an_abandoned_upload_but_not_a_running_one() {
         let earlier = SystemTime::now() - Duration::from_secs(3600);
         fs::File::open(path).unwrap().set_modified(earlier).unwrap();
     }
-    let pruned = place.runtime.block_on(place.archive.prune(&Retention::default())).unwrap();
+    let pruned = place.prune(&Retention::default()).counts();
     assert_eq!((pruned.leftovers, uploads().count()), (1, 2));
     drop(running);
     assert_eq!(uploads().collect::<Vec<_>>(), [place.root.join("uploads/notes")]);

@@ -28,6 +28,10 @@ fn at(id: u64, fenced: i64, index: u64, revision: i64, keys: u64) -> Position {
     }
 }
 
+fn revision(catalog: &Catalog, number: usize) -> i64 {
+    catalog.chains().next().unwrap().objects()[number].end.revision
+}
+
 impl Names {
     fn add(&mut self, end: Position, after: Option<Start>, forked_from: Option<u64>) -> &mut Names {
         self.minutes += 1;
@@ -70,12 +74,24 @@ impl Names {
         objects.iter().map(|object| object.end.revision).collect()
     }
 
-    /// The cause and the flag of each state that `list` and `restore` name.
+    /// The cause and the revision of each state that `list` names.
     fn named(&self) -> Vec<String> {
         let catalog = self.catalog();
         let resets = Resets::of(catalog.chains().next().unwrap());
         let states = resets.states().iter();
-        states.map(|it| format!("{} {}", it.cause.text(), resets.restore_flag(it.number))).collect()
+        states.map(|it| format!("{} {}", it.cause.text(), revision(&catalog, it.number))).collect()
+    }
+
+    /// The revisions of the states that a restore offers beside the newest.
+    fn offered(&self) -> Vec<i64> {
+        let catalog = self.catalog();
+        let resets = Resets::of(catalog.chains().next().unwrap());
+        resets.emptied().iter().map(|it| revision(&catalog, it.number)).collect()
+    }
+
+    fn wait_days(&mut self, days: u64) -> &mut Names {
+        self.minutes += days * 24 * 60;
+        self
     }
 }
 
@@ -89,14 +105,12 @@ fn a_second_loss_keeps_the_last_backup_of_each_history() {
         names.full(at(second, 0, 10, 6, 5)).log(at(second, 0, 15, 11, 10)).prune(None);
         names.full(at(third, 0, 4, 1, 0)).prune(None);
         names.full(at(third, 0, 4, 1, 0)).prune(None);
-        let expected = ["new history --to-revision 31", "new history --to-revision 11"];
+        let expected = ["new history 31", "new history 11"];
         assert_eq!(names.named(), expected);
         names.full(at(third, 0, 54, 51, 50)).prune(None);
         let kept = names.full(at(third, 0, 64, 61, 60)).prune(None);
-        // Without a history id, only the backup of the empty store (revision 1) shows the second
-        // loss, so it is kept too.
-        let witness = &[1][..usize::from(third == 0)];
-        assert_eq!(kept, [&[31, 6, 11], witness, &[61]].concat());
+        // The backup of the empty store (revision 1) shows when the second loss was (RT6).
+        assert_eq!(kept, [31, 6, 11, 1, 61]);
         assert_eq!(names.named(), expected);
     }
 }
@@ -114,12 +128,13 @@ fn restarts_in_memory_mode_keep_the_last_backup_with_keys() {
         names.full(at(id, fences[1], 25, 2 * FENCE + 20, 20)).prune(None);
         names.full(at(id, fences[2], 50, 3 * FENCE + 45, 45)).prune(None);
         let kept = names.full(at(id, fences[2], 60, 3 * FENCE + 55, 55)).prune(None);
-        // Without the number of keys, the empty store is kept as if it had some.
-        let unknown = &[FENCE, 2 * FENCE][..if id == 0 { 2 } else { 0 }];
+        // The first empty store stays by RT6. Without the number of keys, the second is kept too,
+        // as if it had some.
+        let empty = &[FENCE, 2 * FENCE][..if id == 0 { 2 } else { 1 }];
         let witness = &[3 * FENCE + 45][..usize::from(id == 0)];
-        assert_eq!(kept, [&[11], unknown, &[2 * FENCE + 20], witness, &[3 * FENCE + 55]].concat());
+        assert_eq!(kept, [&[11], empty, &[2 * FENCE + 20], witness, &[3 * FENCE + 55]].concat());
         if id != 0 {
-            assert_eq!(names.named(), ["loss --to-revision 11", "loss --to-revision 2097172"]);
+            assert_eq!(names.named(), ["loss 11", "loss 2097172"]);
         }
     }
 }
@@ -129,7 +144,7 @@ fn a_history_that_ends_without_keys_keeps_its_last_state_with_some() {
     let mut names = Names::default();
     names.full(at(1, 0, 5, 2, 1)).log(at(1, 0, 9, 6, 5)).log(at(1, 0, 10, 7, 0));
     assert_eq!(names.full(at(2, 0, 24, 21, 20)).prune(None), [2, 6, 21]);
-    assert_eq!(names.named(), ["new history --to-revision 6"]);
+    assert_eq!(names.named(), ["new history 6"]);
 }
 
 /// `--force-new-cluster` changes the history id in the middle of a segment. That segment may hold
@@ -140,7 +155,7 @@ fn a_segment_across_a_reset_stays() {
     names.full(at(1, 0, 5, 2, 1)).log(at(1, 0, 9, 6, 5)).log(at(2, 4999, 20, 5000, 8));
     names.log(at(2, 4999, 21, 5001, 9)).full(at(2, 4999, 21, 5001, 9));
     assert_eq!(names.prune(None), [2, 6, 5000, 5001]);
-    assert_eq!(names.named(), ["new history --to-revision 6"]);
+    assert_eq!(names.named(), ["new history 6"]);
 }
 
 #[test]
@@ -153,7 +168,7 @@ fn neither_an_upgrade_nor_a_gap_is_a_reset() {
     assert_eq!(names.prune(None), [800, 810]);
     names = Names::default();
     names.full(at(0, 0, 50, 40, 9)).full(upgraded(at(7, 43, 60, 45, 9)));
-    assert_eq!(names.named(), ["loss --to-revision 40"]);
+    assert_eq!(names.named(), ["loss 40"]);
 }
 
 /// A member is set back to a copy of its directory, which has the same history id and fence. That
@@ -166,8 +181,65 @@ fn a_return_to_a_copy_is_a_loss() {
         let left = names.full(at(7, 0, 10, 6, 5)).log(at(7, 0, 20, 16, 15)).last.rolling_hash;
         names.add(at(7, 0, index, revision, 7), None, has_seen_fork.then_some(left)).prune(None);
         assert_eq!(names.full(at(7, 0, 90, 86, 9)).prune(None), [6, 16, revision, 86]);
-        assert_eq!(names.named(), ["loss --to-revision 16"]);
+        assert_eq!(names.named(), ["loss 16"]);
     }
+}
+
+/// The time since the reset counts from the first backup after it, because a runner stores nothing
+/// while the old store is idle. Only writes make the new store count as being in use.
+#[test]
+fn an_emptied_store_is_in_doubt_until_it_has_been_in_use_for_a_week() {
+    let mut names = Names::default();
+    names.full(at(1, 0, 25, 21, 20)).wait_days(30).full(at(2, 0, 5, 2, 1));
+    assert_eq!(names.offered(), [21]);
+    names.wait_days(3).full(at(2, 0, 54, 51, 50)).wait_days(30).full(at(2, 0, 55, 51, 50));
+    assert_eq!(names.offered(), [21]);
+    assert_eq!(names.full(at(2, 0, 56, 52, 2)).prune(None), [21, 2, 52]);
+    assert_eq!(names.offered(), [0; 0]);
+}
+
+#[test]
+fn only_a_reset_that_has_emptied_the_store_is_in_doubt() {
+    const FENCE: i64 = 10_000_000_000_000;
+    let (founded, restored) = (at(2, 0, 5, 2, 1), at(3, FENCE, 5, FENCE, 20));
+    for (later, is_in_doubt) in [
+        (vec![founded], true),
+        (vec![at(2, 0, 904, 901, 900)], true),
+        // A restart in memory mode, and the loss of a few writes.
+        (vec![at(1, 5000, 9, 5003, 3)], true),
+        (vec![at(1, 5000, 9, 5003, 19)], false),
+        // Restores with and without a fence.
+        (vec![restored], false),
+        (vec![at(3, FENCE, 5, FENCE, 2)], false),
+        (vec![at(3, 0, 5, 80, 18)], false),
+        // The emptied store is restored, or only forced.
+        (vec![founded, restored], false),
+        (vec![at(2, 0, 4, 1, 0), restored], false),
+        (vec![founded, at(3, 5000, 9, 5000, 1)], true),
+    ] {
+        let mut names = Names::default();
+        names.full(at(1, 0, 104, 101, 20));
+        later.iter().for_each(|end| drop(names.full(*end).prune(None)));
+        assert_eq!(names.offered(), &[101][..usize::from(is_in_doubt)], "{later:?}");
+    }
+}
+
+#[test]
+fn a_store_that_is_emptied_again_and_again_keeps_its_last_good_state() {
+    let mut names = Names::default();
+    names.full(at(1, 0, 104, 101, 100));
+    for id in 2..9 {
+        names.full(at(id, 0, 500, 200 + id.cast_signed(), 1));
+    }
+    assert_eq!(names.offered(), [207, 206, 205, 204, 203, 101]);
+    assert_eq!(names.prune(Some(1)), [101, 207, 208]);
+}
+
+#[test]
+fn the_deletion_of_all_keys_does_not_push_out_the_last_state_with_some() {
+    let mut names = Names::default();
+    names.full(at(1, 0, 5, 2, 1)).full(at(1, 0, 9, 6, 5)).full(at(1, 0, 10, 7, 0));
+    assert_eq!(names.prune(None), [6, 7]);
 }
 
 #[test]
@@ -217,7 +289,7 @@ fn a_log_of_format_2_continues_one_of_format_1() {
     }
     place.log(&history, &[20, 30]);
     let retention = Retention { keep: Some(1), ..Retention::default() };
-    let pruned = place.runtime.block_on(place.archive.prune(&retention)).unwrap();
+    let pruned = place.prune(&retention).counts();
     assert_eq!((pruned.fulls, pruned.segments), (1, 2));
     assert_eq!(place.restore(&history, Goal::Newest), 30);
 }

@@ -49,7 +49,7 @@ fn by_count_and_age_of_the_log() {
     assert_eq!(kept(&place, &keep(3, 600)), (vec![12, 22, 32], vec![17, 22, 27, 35, 40]));
     // Segment 22 is young enough, and needs the older segment 17.
     assert_eq!(kept(&place, &keep(4, 20)), (vec![2, 12, 22, 32], vec![17, 22, 27, 35, 40]));
-    place.runtime.block_on(place.archive.prune(&keep(1, 0))).unwrap();
+    place.prune(&keep(1, 0));
     assert_eq!(kept(&place, &Retention::default()), (vec![32], vec![35, 40]));
     assert_eq!(place.restore(&history, Goal::Newest), 40);
 }

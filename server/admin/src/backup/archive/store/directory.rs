@@ -10,18 +10,22 @@ use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use tokio::task::block_in_place;
 
 use super::super::limits::{LEFTOVER_FILE_AGE, OBJECTS_MAX};
-use super::super::name::{FULL, LOG, UPLOADS};
+use super::super::name::{DIGESTS, FULL, LOG, UPLOADS};
+use super::volume::Volume;
 use super::{Listed, upload_name, upload_time_ns};
 
 /// The directory of a local location.
 #[derive(Clone)]
 pub struct Directory {
     root: Arc<Path>,
+    /// Known once the directory has been created.
+    volume: Arc<OnceLock<Volume>>,
 }
 
 /// A file that is being written. It is locked, so that pruning leaves it alone.
@@ -35,12 +39,14 @@ struct Unfinished {
 
 impl Directory {
     pub(super) fn new(root: PathBuf) -> Directory {
-        Directory { root: root.components().collect::<PathBuf>().into() }
+        Directory { root: root.components().collect::<PathBuf>().into(), volume: Arc::default() }
     }
 
     /// Creates the directory and its folders. Storing does not, so that it fails when the
     /// file system is no longer mounted, and does not fill the one below.
     pub(super) async fn create(&self) -> Result<(), String> {
+        let volume = block_in_place(|| Volume::of(&self.root))?;
+        self.volume.get_or_init(|| volume);
         for folder in [FULL, LOG, UPLOADS] {
             blocking("create", self.root.join(folder), create_durably).await?;
         }
@@ -48,6 +54,7 @@ impl Directory {
     }
 
     pub(super) async fn list(&self, folder: &'static str) -> Result<Vec<Listed>, String> {
+        self.require_volume()?;
         blocking("list", self.root.to_path_buf(), move |root| list(root, folder)).await
     }
 
@@ -68,6 +75,7 @@ impl Directory {
     }
 
     pub(super) async fn begin(&self, name: &str) -> Result<TemporaryFile, String> {
+        self.require_volume()?;
         let target = self.root.join(name);
         let create = move |path: &Path| {
             let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
@@ -75,10 +83,16 @@ impl Directory {
             let _ = file.try_lock();
             Ok(TemporaryFile(Arc::new(Unfinished { file, path: path.to_owned(), target })))
         };
-        blocking("create", self.root.join(upload_name()), create).await
+        let file = blocking("create", self.root.join(upload_name()), create).await?;
+        // Only a location with encrypted backups has this folder.
+        if name.starts_with(DIGESTS) {
+            blocking("create", self.root.join(DIGESTS), create_durably).await?;
+        }
+        Ok(file)
     }
 
     pub(super) async fn delete(&self, names: Vec<String>) -> Result<(), String> {
+        self.require_volume()?;
         let delete = move |root: &Path| {
             for name in names {
                 unless_missing(fs::remove_file(root.join(name)))?;
@@ -97,6 +111,11 @@ impl Directory {
             Ok(files)
         };
         blocking("list", self.root.to_path_buf(), find).await
+    }
+
+    /// The disk below a lost volume may have the same folders, so their presence proves nothing.
+    fn require_volume(&self) -> Result<(), String> {
+        self.volume.get().map_or(Ok(()), Volume::require_mounted)
     }
 }
 

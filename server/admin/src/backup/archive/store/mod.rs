@@ -7,6 +7,7 @@
 mod directory;
 mod download;
 mod s3;
+mod volume;
 
 use std::ffi::OsStr;
 use std::fmt;
@@ -192,13 +193,7 @@ fn plain_path(text: &str, options: &StoreOptions) -> Result<PathBuf, String> {
     if options.is_set() {
         return Err("the --s3 flags need a location of the form s3://BUCKET/PREFIX".into());
     }
-    let path = std::path::absolute(text).map_err(|error| format!("{text:?}: {error}"))?;
-    match path.parent().filter(|parent| matches!(parent.try_exists(), Ok(false))) {
-        Some(parent) => Err(format!(
-            "{parent:?} does not exist; mount or create it, or write a bucket as s3://BUCKET/PREFIX"
-        )),
-        None => Ok(path),
-    }
+    std::path::absolute(text).map_err(|error| format!("{text:?}: {error}"))
 }
 
 impl StoreOptions {
@@ -258,8 +253,12 @@ mod tests {
         let open = |url: &str| Store::open(&Location { url: url.into(), ..Location::default() });
         let expected = format!("file://{}/a:%41?#", std::env::current_dir().unwrap().display());
         assert_eq!(open("./a:%41?#").unwrap().to_string(), expected);
-        for url in ["", "-", "~", "s3:/b", "s3//b", "gs://b", "file:/b", "host:b", "/no/mount"] {
+        for url in ["", "-", "~", "s3:/b", "gs://b", "file:/b", "host:b"] {
             assert!(open(url).is_err(), "{url}");
+        }
+        let runtime = crate::runtime().unwrap();
+        for url in ["s3//b", "/no/mount", "file:///no/mount"] {
+            assert!(runtime.block_on(open(url).unwrap().prepare()).is_err(), "{url}");
         }
     }
 }

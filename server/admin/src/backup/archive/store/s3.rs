@@ -179,19 +179,33 @@ impl Bucket {
             (1..=MARKER_BYTES_MAX).contains(&marker.bytes)
                 && upload_time_ns(&marker.name).is_some_and(is_old)
         });
-        Ok(markers)
+        let mut leftovers = Vec::new();
+        for marker in markers {
+            // A marker that cannot be read fails its own deletion, and not the whole pruning.
+            if !matches!(self.upload_of(&marker).await, Ok(None)) {
+                leftovers.push(marker);
+            }
+        }
+        Ok(leftovers)
     }
 
     pub(super) async fn delete_leftover(&self, marker: &Listed) -> Result<(), String> {
+        match self.upload_of(marker).await? {
+            Some((name, upload)) => self.abort(&name, upload).await,
+            None => Ok(()),
+        }
+    }
+
+    /// The target name and the upload that a marker stands for. `None` if this release has not
+    /// written the marker, which may be the only record of another release's upload.
+    async fn upload_of(&self, marker: &Listed) -> Result<Option<(String, Started)>, String> {
         let text = self.get(&marker.name, 0..marker.bytes, GetOptions::new()).await?;
         let text = text.unwrap_or_default();
         let text = String::from_utf8_lossy(&text);
-        match text.split_once('\n').filter(|(name, _)| Object::parse(name, 0).is_some()) {
-            Some((name, id)) => {
-                self.abort(name, Started { id: id.to_owned(), marker: marker.name.clone() }).await
-            }
-            None => self.delete(std::slice::from_ref(&marker.name)).await,
-        }
+        let known = text.split_once('\n').filter(|(name, _)| Object::parse(name, 0).is_some());
+        Ok(known.map(|(name, id)| {
+            (name.to_owned(), Started { id: id.to_owned(), marker: marker.name.clone() })
+        }))
     }
 
     /// Takes `range` from the answer to one request; `None` if the object does not exist.
