@@ -21,6 +21,7 @@ mod member_folder;
 mod memory;
 mod modes;
 mod nearby;
+mod offline;
 mod power_cut;
 mod process;
 mod rescue;

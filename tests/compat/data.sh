@@ -67,6 +67,25 @@ check_member() { # check_member DIRECTORY
     echo "$1: opens as a cluster of one"
 }
 
+tree_digest() { find "$ROOT" -printf '%p %C@\n' -type f -exec cksum {} + | sort; }
+
+check_offline_save() { # check_offline_save DIRECTORY: the snapshot is whole, and no file is changed or migrated
+    local before wal recorded=$1/expected/default
+    unpack_fixture "$1"
+    mapfile -t wal < <(sed -n "s|^--wal-dir={root}|--wal-dir=$ROOT|p" "$1/flags")
+    before=$(tree_digest)
+    "$BIN" snapshot save --data-dir="$ROOT/data" "${wal[@]}" "$WORK/saved.db" >/dev/null || fail "$1 cannot be saved"
+    [ "$(tree_digest)" = "$before" ] || fail "$1 is changed by a save"
+    rm -rf "$WORK/saved"
+    "$BIN" snapshot restore "$WORK/saved.db" --data-dir="$WORK/saved" --bump-revision=0 >"$WORK/restored"
+    grep -qx "revision *$(sed -n 's/^"revision"://p' "$recorded.present")" "$WORK/restored" ||
+        fail "$1 is saved at another revision"
+    grep -qx "keys *$(sed -n 's/^"count"://p' "$recorded.present")" "$WORK/restored" || fail "$1 is saved with other keys"
+    ! grep -qs '^"hash":' "$recorded.history" ||
+        grep -qx "hashkv *$(sed -n 's/^"hash"://p' "$recorded.history")" "$WORK/restored" ||
+        fail "$1 is saved with another history"
+}
+
 check_return() { # check_return DIRECTORY: a mixed member still goes back to etcd, and only that way
     unpack_fixture "$1"
     ! "$BIN" convert --undo --data-dir="$ROOT/data" 2>"$WORK/refusal" || fail "$1 can be undone"
@@ -159,6 +178,7 @@ check_growth() { # check_growth DIRECTORY: two members join, and each serves the
 check_data() { # the fixtures of one member
     local fixture
     for fixture in "$FIXTURES"/*; do
+        check_offline_save "$fixture"
         [ ! -e "$fixture/peer-urls" ] || continue
         if grep -qx -- --force-new-cluster "$fixture/flags"; then
             check_member "$fixture"

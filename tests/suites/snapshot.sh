@@ -383,25 +383,28 @@ killed() {
 }
 
 # Linux before 6.4 lacks PR_GET_AUXV, and a process that has changed its user may not read /proc/self/auxv.
-save_as_root_on_older_kernel() {
+use_as_root_on_older_kernel() {
+    local older=(strace -f --seccomp-bpf -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL "$BIN")
     [ "$(id -u)" = 0 ] || { not_checked "another user's directory, which needs root"; return; }
     can_trace "an older kernel" || return 0
-    restore_member 1 "$SNAPSHOT"
+    BIN=$ETCDUTL restore_member 1 "$SNAPSHOT"
+    start_cluster 1
+    kill_members 1
     chmod 755 "$WORK" "$WORK/m1"
     chown -R 4242 "$WORK/m1/data"
-    strace -f --seccomp-bpf -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL \
-        "$BIN" snapshot save --data-dir "$WORK/m1/data" "$WORK/owned.db"
+    "${older[@]}" snapshot save --data-dir "$WORK/m1/data" "$WORK/owned.db"
+    "${older[@]}" convert --undo --accept-loss --data-dir "$WORK/m1/data" # runs as the owner
     rm -r "$WORK/m1/data"
     restore_member 1 "$WORK/owned.db"
     start_cluster 1
     [ "$(hash_of 1)" = "$HASH" ] || fail "root's snapshot of another user's store differs"
     discard 1
-    echo "passed a save as root on an older kernel"
+    echo "passed a save and an undo as root on an older kernel"
 }
 
 round_trip
 DIGEST=$(sha256sum "$SNAPSHOT")
-save_as_root_on_older_kernel
+use_as_root_on_older_kernel
 three_members
 bump
 good_input

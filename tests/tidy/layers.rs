@@ -13,7 +13,7 @@ const LAYERS: &[(&str, &str)] = &[
         "engine/src/wal/",
         "outline types file_system revisions format manifest segment files segment_file zeroing \
          depth state create pressure sizing reader recovery shared repair flush \
-         group_commit zero_writer supply open preview maintenance usage writer",
+         group_commit zero_writer supply open preview read_only maintenance usage writer",
     ),
     (
         "server/src/",
@@ -26,7 +26,7 @@ const LAYERS: &[(&str, &str)] = &[
     ("server/src/trace/", "limits parent record spans collector exporter sampler"),
     ("server/src/api/", "auth metrics gateway web services"),
     ("server/src/cluster/", "discovery peers"),
-    ("server/src/disk/", "data_dir etcd_db convert"),
+    ("server/src/disk/", "etcd_db data_dir convert"),
     (
         "bench/src/",
         "limits values flags report client certificates driver kube probe stalls server load \

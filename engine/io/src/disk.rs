@@ -319,7 +319,8 @@ impl File {
         }
     }
 
-    /// Takes an exclusive advisory lock on the file without waiting (`flock(2)` LOCK_EX).
+    /// Takes an exclusive advisory lock on the file without waiting (`flock(2)` LOCK_EX). On NFS,
+    /// a file that is open only for reading gets a shared lock, which still keeps writers out.
     ///
     /// # Errors
     /// `WouldBlock` if the lock is held through another open file.

@@ -82,6 +82,6 @@ pub use member_file::{MEMBER_FILE, listed_members, lists_no_peer};
 pub use mixed::{KEYSPACES_REFUSED, MixedRecord};
 pub use new_store::NewStore;
 pub use offline::{OfflineStore, StorePaths};
-pub use repair::{LossReport, accept_loss, preview_loss, read_surviving};
+pub use repair::{LossReport, accept_loss, preview_loss};
 pub use set_aside::is_set_aside;
 pub use storage::check_entry;

@@ -1,6 +1,8 @@
-//! Reads the keyspace of a stopped member without starting a replica, which would contact the peers
-//! and append to the log.
+//! Reads the keyspace of a stopped member, for every command that needs its data. Nothing here
+//! changes a file: the directory may be the last copy, or on a read-only mount. What a start would
+//! drop from the WAL, such as a torn tail, is left out in memory.
 
+use std::convert::identity as unchanged;
 use std::path::Path;
 
 use ringbolt_io::Io;
@@ -9,7 +11,7 @@ use super::checkpoint_files;
 use super::config::{Mode, OpenError, WalDirectory};
 use super::member_file::{MemberFile, Phase};
 use super::mixed::MixedRecord;
-use super::repair::{classify, trim_copy};
+use super::repair::{self, LossReport};
 use super::startup::{refuse_stale_wal, replay_committed};
 use super::storage::check_entry;
 use crate::state::{State, StateConfig};
@@ -54,11 +56,11 @@ impl StorePaths {
 pub struct OfflineStore {
     /// The member.
     pub identity: Identity,
-    /// The state after the last entry that is known to be committed.
+    /// The state after the last entry that was applied.
     pub state: State,
     /// The index of the checkpoint that `state` was loaded from; 0 for none.
     pub checkpoint: RaftIndex,
-    /// All entries after the checkpoint. Those above `state` may be committed too.
+    /// The entries that follow `state`. Any of them may be committed.
     pub entries: Vec<Entry>,
     /// Whether acknowledged writes may be missing, so that the next start jumps the revision ahead.
     pub may_have_lost: bool,
@@ -71,7 +73,7 @@ pub struct OfflineStore {
 }
 
 impl OfflineStore {
-    /// Loads the keyspace. Its WAL is opened and closed as by a start, which changes no entry.
+    /// Loads the keyspace, and applies the entries that are known to be committed, as a start does.
     ///
     /// # Errors
     /// The keyspace is in use, missing or damaged, or it runs in memory mode and has no data.
@@ -79,9 +81,8 @@ impl OfflineStore {
         let (mut store, wal, mut recovered) = OfflineStore::open(io, paths).await?;
         let (file, identity) = (MemberFile::load(io, &paths.directory).await, store.identity);
         let mut file = file.unwrap_or(MemberFile { identity, ..MemberFile::default() });
-        let state = &mut store.state;
-        let replayed = replay_committed(io, &wal, false, state, &mut recovered, &mut file).await;
-        close(&wal).await.and(replayed).map(|()| store)
+        replay_committed(io, &wal, false, &mut store.state, &mut recovered, &mut file).await?;
+        store.with_entries(&wal, &recovered).await
     }
 
     /// As `read`, but `state` is that of the checkpoint, with no entry applied.
@@ -89,8 +90,20 @@ impl OfflineStore {
     /// # Errors
     /// As `read`.
     pub async fn read_unapplied(io: &Io, paths: &StorePaths) -> Result<OfflineStore, OpenError> {
-        let (store, wal, _) = OfflineStore::open(io, paths).await?;
-        close(&wal).await.map(|()| store)
+        let (store, wal, recovered) = OfflineStore::open(io, paths).await?;
+        store.with_entries(&wal, &recovered).await
+    }
+
+    /// The state that a repair would keep of a keyspace whose WAL may be damaged or lost, and what
+    /// it would lose. This holds the whole WAL in memory.
+    ///
+    /// # Errors
+    /// The keyspace is in use or beyond repair, or it runs in memory mode and has no data.
+    pub async fn read_surviving(
+        io: &Io,
+        paths: &StorePaths,
+    ) -> Result<(LossReport, State), OpenError> {
+        repair::read_surviving(io, paths.wal_path(), stored_config(io, paths).await?).await
     }
 
     /// The highest Raft term in the file `members` of `directory` and in the WAL of `paths`, as far
@@ -99,8 +112,7 @@ impl OfflineStore {
         let file = MemberFile::load(io, directory).await.unwrap_or_default();
         let noted = Term(file.term).max(file.reached.mark.term);
         let Some(paths) = paths else { return noted };
-        let Ok((wal, recovered)) = open_wal(io, paths, false).await else { return noted };
-        let _term_is_known = close(&wal).await;
+        let Ok((_, recovered)) = open_wal(io, paths).await else { return noted };
         noted.max(recovered.hard_state.term)
     }
 
@@ -109,9 +121,9 @@ impl OfflineStore {
         MemberFile::load(io, directory).await.as_ref().map(mixed_record)
     }
 
-    /// Opens the WAL and loads the checkpoint, but applies no entry. The caller closes the WAL.
+    /// Opens the WAL and loads the checkpoint, but applies no entry.
     async fn open(io: &Io, paths: &StorePaths) -> Result<(Self, Wal, Recovered), OpenError> {
-        let (wal, mut recovered) = open_wal(io, paths, true).await?;
+        let (wal, recovered) = open_wal(io, paths).await?;
         let (identity, mut config) = (recovered.identity, StateConfig::default());
         let file = MemberFile::load(io, &paths.directory).await;
         let mixed = file.as_ref().map(mixed_record);
@@ -120,40 +132,36 @@ impl OfflineStore {
             matches!(file.phase, Phase::SettingAside(_) | Phase::TermLost | Phase::Rejoining)
         });
         config.max_learners = mixed.map_or(config.max_learners, |it| it.max_learners as usize);
-        if is_checked
-            && let Err(error) =
-                refuse_stale_wal(io, &paths.directory, paths.wal_path(), &recovered).await
-        {
-            return close(&wal).await.and(Err(error));
+        if is_checked {
+            refuse_stale_wal(io, &paths.directory, paths.wal_path(), &recovered).await?;
         }
-        let loaded = match &recovered.checkpoint {
+        let state = match &recovered.checkpoint {
             Some(record) => {
-                checkpoint_files::load(io, &paths.directory, identity, record, config).await
+                checkpoint_files::load(io, &paths.directory, identity, record, config).await?
             }
-            None => Ok(State::new(config)),
-        };
-        let state = match loaded {
-            Ok(state) => state,
-            Err(error) => return close(&wal).await.and(Err(error)),
+            None => State::new(config),
         };
         // A doubt must not keep a member of a mixed cluster from going back to etcd.
         let is_mixed = mixed.is_some_and(|it| it.is_on);
         let may_have_lost = if is_mixed { recovered.shortened } else { recovered.may_have_lost() };
-        let checkpoint = state.applied();
-        let mut entries = std::mem::take(&mut recovered.entries);
-        entries.retain(|entry| entry.index > checkpoint);
-        let hard_state = recovered.hard_state;
         let store = OfflineStore {
             identity,
+            checkpoint: state.applied(),
             state,
-            checkpoint,
-            entries,
+            entries: Vec::new(),
             may_have_lost,
             is_recovering,
-            hard_state,
+            hard_state: recovered.hard_state,
             mixed,
         };
         Ok((store, wal, recovered))
+    }
+
+    /// Loads the entries that follow `state`.
+    async fn with_entries(self, wal: &Wal, recovered: &Recovered) -> Result<Self, OpenError> {
+        let rest = self.state.applied().next()..=recovered.log.last_index().unwrap_or_default();
+        let entries = wal.reread(recovered, rest, unchanged).collect().await;
+        Ok(OfflineStore { entries: entries.map_err(OpenError::Wal)?, ..self })
     }
 }
 
@@ -161,23 +169,16 @@ fn mixed_record(file: &MemberFile) -> MixedRecord {
     MixedRecord { is_on: file.is_mixed(), ..file.mixed }
 }
 
-async fn open_wal(
-    io: &Io,
-    paths: &StorePaths,
-    loads_entries: bool,
-) -> Result<(Wal, Recovered), OpenError> {
-    let mode = Wal::last_mode(io, paths.wal_path()).await.map_err(OpenError::Wal)?;
-    if mode == Mode::Memory {
-        return Err(OpenError::Config("a keyspace of --fsync=memory stores no data".into()));
-    }
-    let config = WalConfig { loads_entries, ..paths.wal_config(mode) };
-    trim_copy(io, paths.wal_path(), config.clone()).await?;
-    match Wal::open(io, paths.wal_path(), config.clone()).await {
-        Ok(opened) => Ok(opened),
-        Err(error) => Err(classify(io, paths.wal_path(), config, error).await),
-    }
+async fn open_wal(io: &Io, paths: &StorePaths) -> Result<(Wal, Recovered), OpenError> {
+    repair::open_read_only(io, paths.wal_path(), stored_config(io, paths).await?).await
 }
 
-async fn close(wal: &Wal) -> Result<(), OpenError> {
-    wal.close().await.map_err(|failure| OpenError::Failed(failure.to_string()))
+/// The settings to read the WAL with. A manifest that cannot be read is for the caller to report.
+async fn stored_config(io: &Io, paths: &StorePaths) -> Result<WalConfig, OpenError> {
+    match Wal::last_mode(io, paths.wal_path()).await {
+        Ok(Mode::Memory) => {
+            Err(OpenError::Config("a keyspace of --fsync=memory stores no data".into()))
+        }
+        mode => Ok(paths.wal_config(mode.unwrap_or(Mode::Safe))),
+    }
 }

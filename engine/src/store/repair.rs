@@ -141,15 +141,7 @@ pub(super) async fn trim_copy(
     {
         return Ok(());
     }
-    let remains = Remains::read(io, config.checkpoint_directory(directory)).await;
-    let is_running = |file: &MemberFile| matches!(file.phase, Phase::Member | Phase::TermLost);
-    let identity = |voted_for| remains.identity(voted_for);
-    let hints = remains.hints(&identity);
-    if !remains.file.as_ref().is_none_or(is_running)
-        || !wal::is_complete_copy(io, directory, &config, &hints).await.unwrap_or(false)
-    {
-        return Ok(());
-    }
+    let Some(remains) = complete_copy(io, directory, &config).await else { return Ok(()) };
     let config = WalConfig { loads_entries: false, ..config };
     let (wal, recovered) = repair(io, directory, config, &remains).await.map_err(OpenError::Wal)?;
     tracing::warn!(
@@ -158,6 +150,44 @@ pub(super) async fn trim_copy(
         "these files were copied from a running member; using their last whole state"
     );
     wal.close().await.map_err(|failure| OpenError::Failed(failure.to_string()))
+}
+
+/// Opens the WAL as a start would find it after `trim_copy`, and changes no file.
+///
+/// # Errors
+/// Those of a start.
+pub(super) async fn open_read_only(
+    io: &Io,
+    directory: &Path,
+    config: WalConfig,
+) -> Result<(Wal, Recovered), OpenError> {
+    let error = match Wal::open_read_only(io, directory, &config, None).await {
+        Ok(opened) => return Ok(opened),
+        Err(error) => error,
+    };
+    if matches!(error, wal::OpenError::Corrupt(_))
+        && let Some(remains) = complete_copy(io, directory, &config).await
+    {
+        let identity = |voted_for| remains.identity(voted_for);
+        let hints = remains.hints(&identity);
+        return Wal::open_read_only(io, directory, &config, Some(&hints))
+            .await
+            .map_err(OpenError::Wal);
+    }
+    Err(classify(io, directory, config, error).await)
+}
+
+/// The remains of a keyspace whose WAL does not open, if it is a copy that may be cut back without
+/// `--accept-loss`.
+async fn complete_copy(io: &Io, directory: &Path, config: &WalConfig) -> Option<Remains> {
+    let remains = Remains::read(io, config.checkpoint_directory(directory)).await;
+    let is_running = |file: &MemberFile| matches!(file.phase, Phase::Member | Phase::TermLost);
+    let identity = |voted_for| remains.identity(voted_for);
+    let is_complete = remains.file.as_ref().is_none_or(is_running)
+        && wal::is_complete_copy(io, directory, config, &remains.hints(&identity))
+            .await
+            .unwrap_or(false);
+    is_complete.then_some(remains)
 }
 
 /// The error for a WAL that does not open. A missing checkpoint counts as damage to the WAL, for
@@ -221,7 +251,7 @@ pub async fn preview_loss(
 ///
 /// # Errors
 /// As `preview_loss`.
-pub async fn read_surviving(
+pub(super) async fn read_surviving(
     io: &Io,
     directory: &Path,
     mut config: WalConfig,

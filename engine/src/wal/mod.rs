@@ -57,6 +57,7 @@ mod open;
 mod outline;
 mod pressure;
 mod preview;
+mod read_only;
 mod reader;
 mod recovery;
 mod repair;

@@ -106,7 +106,7 @@ pub(super) async fn lock_wal(io: &Io, directory: &Path) -> Result<WalLock, OpenE
     Ok(WalLock { file, loaded, file_id: file_id(io, &path).await?, deadline })
 }
 
-fn lock_deadline(io: &Io) -> MonoTime {
+pub(super) fn lock_deadline(io: &Io) -> MonoTime {
     io.now() + Duration::from_millis(WAL_LOCK_WAIT_MS)
 }
 
@@ -134,22 +134,7 @@ pub(super) async fn open(
     if config.mode == Mode::Memory && !manifest.segments.is_empty() {
         return Err(OpenError::Mode(directory.to_path_buf()));
     }
-    let boot_id =
-        if let Some(given) = config.boot_id { given } else { boot_id(io, directory).await? };
-    let constants = Constants {
-        log_id: manifest.log_id,
-        epoch: manifest.epoch + 1,
-        identity: manifest.identity,
-        incarnation: manifest.incarnation + 1,
-        boot_id,
-        file_id,
-        direct,
-        segment_bytes_min: segment_bytes_min(&config),
-    };
-    let mut state = WalState::new(config.clone(), constants, &manifest);
-    // This open persists the flag, so that a second crash before the revision fence is committed
-    // cannot hide the loss.
-    state.shortened |= may_have_lost_writes(&manifest, boot_id);
+    let mut state = initial_state(io, directory, &config, &manifest, file_id, direct).await?;
     if config.mode == Mode::Memory {
         manifest_file.write_both(&state.manifest(0, None)).await.map_err(io_error(&path))?;
         let recovered = recovered(&manifest, &state, Content::default(), None);
@@ -180,6 +165,34 @@ pub(super) async fn open(
     resume(&context, &mut state, &mut manifest_file, &manifest, scanned, &content).await?;
     let recovered = recovered(&manifest, &state, content, torn_tail);
     Ok(Opened { state, manifest_file, recovered })
+}
+
+/// The state of a WAL with `manifest`, before its segments are read.
+pub(super) async fn initial_state(
+    io: &Io,
+    directory: &Path,
+    config: &WalConfig,
+    manifest: &Manifest,
+    file_id: u32,
+    direct: bool,
+) -> Result<WalState, OpenError> {
+    let boot_id =
+        if let Some(given) = config.boot_id { given } else { boot_id(io, directory).await? };
+    let constants = Constants {
+        log_id: manifest.log_id,
+        epoch: manifest.epoch + 1,
+        identity: manifest.identity,
+        incarnation: manifest.incarnation + 1,
+        boot_id,
+        file_id,
+        direct,
+        segment_bytes_min: segment_bytes_min(config),
+    };
+    let mut state = WalState::new(config.clone(), constants, manifest);
+    // An open persists the flag, so that a second crash before the revision fence is committed
+    // cannot hide the loss.
+    state.shortened |= may_have_lost_writes(manifest, boot_id);
+    Ok(state)
 }
 
 fn is_unreadable(error: &OpenError) -> bool {
@@ -223,7 +236,7 @@ async fn read_log(
     attempt(false, lock_deadline(context.io)).await
 }
 
-async fn checked(
+pub(super) async fn checked(
     context: &Context<'_>,
     mut scans: Vec<Scan>,
     manifest: &Manifest,
@@ -313,7 +326,7 @@ fn misses_durable_batches(walk: &Walk, manifest: &Manifest) -> bool {
 }
 
 /// The tail that a crash has left. A repair has none, because it records a loss in any case.
-fn torn_tail(
+pub(super) fn torn_tail(
     manifest: &Manifest,
     loss: LossPolicy<'_>,
     Scanned { scans, walk }: &Scanned,
@@ -323,7 +336,7 @@ fn torn_tail(
     may_be_torn.then(|| tail::judge(scans, walk, content))?
 }
 
-fn recovered(
+pub(super) fn recovered(
     manifest: &Manifest,
     state: &WalState,
     content: Content,

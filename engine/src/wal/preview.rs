@@ -14,7 +14,8 @@ use crate::wal::manifest::{MANIFEST_FILE, Manifest};
 use crate::wal::open::{check, into_unrecoverable, lock_wal, read_manifest};
 use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::load::scan_listed;
-use crate::wal::recovery::replay::replay;
+use crate::wal::recovery::replay::{Content, replay};
+use crate::wal::recovery::resume::Scanned;
 use crate::wal::recovery::scan::{Scan, walk};
 use crate::wal::repair::copy::{find_chain, is_copy};
 use crate::wal::repair::{rebuild, reconcile, salvageable};
@@ -72,20 +73,8 @@ pub async fn preview(
         }
         Err(error) => return Err(error),
     };
-    if damage.is_some()
-        && !manifest.segments.is_empty()
-        && let Some((reconciled, _)) = reconcile(&context, &manifest, config, hints).await?
-    {
-        manifest = reconciled;
-    }
-    let mut scans = scan_listed(&context, &manifest, config, false, LossPolicy::Preview).await?;
-    let chain = walk(&mut scans, &manifest);
-    let salvaged = match damage {
-        Some(_) => salvageable(&context, &mut scans, &manifest, config, hints).await?,
-        None => None,
-    };
-    let mut content =
-        salvaged.map_or_else(|| replay(&scans, &chain), Ok).map_err(into_unrecoverable)?;
+    let (Scanned { scans, walk: chain }, mut content) =
+        scan_surviving(&context, &mut manifest, config, hints, damage.is_some()).await?;
     content.load_entries(io, &scans).await?;
     let last_kept = RaftIndex(content.last_index());
     let mut preview = Preview {
@@ -103,6 +92,31 @@ pub async fn preview(
         preview.is_end_missing |= !manifest.clean_shutdown && is_end_cut(&scans, &manifest);
     }
     Ok(preview)
+}
+
+/// Scans the segments past any damage, and finds the content that a repair would keep. `manifest`
+/// is replaced if the repair would correct it.
+pub(super) async fn scan_surviving(
+    context: &Context<'_>,
+    manifest: &mut Manifest,
+    config: &WalConfig,
+    hints: &RepairHints<'_>,
+    is_damaged: bool,
+) -> Result<(Scanned, Content), OpenError> {
+    if is_damaged
+        && !manifest.segments.is_empty()
+        && let Some((reconciled, _)) = reconcile(context, manifest, config, hints).await?
+    {
+        *manifest = reconciled;
+    }
+    let mut scans = scan_listed(context, manifest, config, false, LossPolicy::Preview).await?;
+    let walk = walk(&mut scans, manifest);
+    let salvaged = match is_damaged {
+        true => salvageable(context, &mut scans, manifest, config, hints).await?,
+        false => None,
+    };
+    let content = salvaged.map_or_else(|| replay(&scans, &walk), Ok).map_err(into_unrecoverable)?;
+    Ok((Scanned { scans, walk }, content))
 }
 
 impl Preview {

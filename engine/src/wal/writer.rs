@@ -26,7 +26,7 @@ use crate::wal::types::{
     Ticket, WalConfig,
 };
 use crate::wal::zero_writer::run_zeroing;
-use crate::wal::{create, files, maintenance};
+use crate::wal::{create, files, maintenance, read_only};
 
 /// A handle to an open WAL. Clones refer to the same WAL; none may leave its shard.
 #[derive(Clone)]
@@ -63,6 +63,24 @@ impl Wal {
     ) -> Result<(Wal, Recovered), OpenError> {
         let lock = Wal::lock(io, directory).await?;
         Wal::open_locked(io, directory, config, lock, None).await
+    }
+
+    /// Finds what `open` would, or with `repair` what `accept_loss` would, and changes no file. The
+    /// entries are left to `reread`. The WAL is stopped from the beginning (W7), so it needs no
+    /// `close`; it stays locked until it is dropped.
+    ///
+    /// # Errors
+    /// `Missing`, `Busy`, `Corrupt`, `Unrecoverable`, `Version`, `Io`.
+    pub async fn open_read_only(
+        io: &Io,
+        directory: &Path,
+        config: &WalConfig,
+        repair: Option<&RepairHints<'_>>,
+    ) -> Result<(Wal, Recovered), OpenError> {
+        let Opened { state, manifest_file, recovered } =
+            read_only::open(io, directory, config, repair).await?;
+        let shared = Rc::new(Shared::new(io, directory, state, manifest_file));
+        Ok((Wal { shared, tasks: Rc::default() }, recovered))
     }
 
     /// Locks the WAL in `directory`, so that no other process changes its files.

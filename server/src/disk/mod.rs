@@ -8,7 +8,7 @@
 //! server deletes, truncates or overwrites stored data, each with its proof that the data is
 //! obsolete or held elsewhere. If you add such a place, add it to the list
 //! (`docs/decisions/recovery.md`).
-//! - `disk/data_dir/teardown.rs`, from `disk/convert/undo.rs`: the files of the store, but no
+//! - `disk/data_dir/teardown.rs`, from `disk/convert/undo.rs`: the store's own files, but no
 //!   folder that holds files. A store with a separate WAL is set aside instead. Proof: etcd's files
 //!   load, and the log has no new write; or `--accept-loss`.
 //! - `disk/data_dir/handback.rs`, `discard`: an unfinished `member.to-etcd/`. Proof: it is only a
@@ -36,8 +36,8 @@
 //!   `owner`, `id`, by rename. Proof: they hold no data; the checks passed under the locks.
 //! - `disk/convert/source.rs`, `raise_term`: etcd's last segment, after its last intact record.
 //!   Proof: the whole log was verified, under etcd's locks; the rest is zeros or a torn write.
-//! - `cli/recover/`: the WAL from the first damaged entry on. Proof: a normal open failed on
-//!   damage, and `--accept-loss`.
+//! - `cli/recover/`: the WAL from the first damaged entry on. Proof: the checks of a start have
+//!   found damage, and `--accept-loss`.
 //! - `cli/snapshot/save.rs`: an existing FILE, by rename, as etcdctl does. Proof: the operator
 //!   named it; it is in no store; the new file is synced.
 

@@ -79,7 +79,12 @@ pub(crate) fn execute(call: &FsCall, file: Option<&SharedFile>) -> io::Result<Fs
         FsCall::FreeBytes(path) => free_bytes(path).map(FsOutcome::Bytes),
         FsCall::FileSystem(path) => file_systems::kind_of(path).map(FsOutcome::FileSystem),
         FsCall::Lock(_) => {
-            rustix::fs::flock(require_file(file)?, FlockOperation::NonBlockingLockExclusive)?;
+            let file = require_file(file)?;
+            match rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive) {
+                // NFS grants only a shared lock on a file that is not open for writing.
+                Err(Errno::BADF) => rustix::fs::flock(file, FlockOperation::NonBlockingLockShared)?,
+                locked => locked?,
+            }
             Ok(FsOutcome::Unit)
         }
         FsCall::Links { path, .. } => links(require_file(file)?, path).map(FsOutcome::Bytes),

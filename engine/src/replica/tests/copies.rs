@@ -12,7 +12,7 @@ use ringbolt_io::{AlignedBuffer, Io, OpenFlags, WallTime};
 use super::harness::{Harness, checkpoint, compact, config, put, put_revision, value};
 use crate::replica::{Mode, OpenError, Replica, ReplicaConfig};
 use crate::store::storage::wal_config;
-use crate::store::{accept_loss, preview_loss};
+use crate::store::{OfflineStore, StorePaths, accept_loss, preview_loss};
 use crate::types::Revision;
 use crate::wal::{self, BLOCK_BYTES};
 
@@ -131,10 +131,19 @@ fn install(directory: &str, files: &Files) -> Harness {
     harness
 }
 
-/// Starts the member, and returns the number of writes that it has and its revision.
+/// Starts the member, and returns the number of writes that it has and its revision. An offline
+/// read before the start must find the same writes, or fail too.
 fn start(harness: &mut Harness, directory: &'static str) -> Result<(u64, Revision), OpenError> {
     harness.run(move |io| async move {
-        let replica = Replica::open(io.clone(), settings(directory, Mode::Safe)).await?;
+        let paths = StorePaths { directory: directory.into(), wal: None };
+        let read = OfflineStore::read(&io, &paths).await;
+        let started = Replica::open(io.clone(), settings(directory, Mode::Safe)).await;
+        assert_eq!(read.is_ok(), started.is_ok(), "{:?}", read.err());
+        let (replica, read) = (started?, read?.state.mvcc);
+        for key in (0..KEYS).map(|key| key.to_string()) {
+            let found = read.get(key.as_bytes(), read.revision()).map(|kv| kv.value);
+            assert_eq!(found, value(&replica, &key).map(Into::into));
+        }
         let revision = replica.state().mvcc.revision();
         Ok((writes_in(&replica), revision))
     })

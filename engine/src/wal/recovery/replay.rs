@@ -93,11 +93,18 @@ impl Content {
         Ok(())
     }
 
-    /// Adds a loaded entry, replacing all entries at its index and above. Fails if the entry does
-    /// not continue the log, with the "expected" and "found" texts for a corruption report.
-    pub fn push_entry(&mut self, entry: &Entry) -> Result<(), (String, String)> {
+    /// Adds a loaded entry that is stored at `extent`, replacing all entries at its index and
+    /// above. Fails if the entry does not continue the log, with the "expected" and "found" texts
+    /// for a corruption report.
+    pub fn push_entry(&mut self, entry: &Entry, extent: Extent) -> Result<(), (String, String)> {
         self.entries.truncate(self.entries.partition_point(|kept| kept.index < entry.index));
-        self.log.push(entry.run(), Extent::default())?;
+        // The entries of a batch share a run, so that a `Rereader` reads the batch only once.
+        let is_absorbed = self.log.runs.last_mut().is_some_and(|(run, held)| {
+            (held.segment, held.end) == (extent.segment, extent.end) && run.absorb(entry.run())
+        });
+        if !is_absorbed {
+            self.log.push(entry.run(), extent)?;
+        }
         self.entries.push(entry.clone());
         Ok(())
     }

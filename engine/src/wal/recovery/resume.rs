@@ -135,7 +135,7 @@ fn start_of_empty_segment(scans: &[Scan], walk: &Walk, at: Option<usize>) -> Opt
 }
 
 /// Builds the `Segment` for a scan whose first `count` batches are valid.
-fn restore_segment(scan: Scan, count: usize, state: &mut WalState) -> Segment {
+pub fn restore_segment(scan: Scan, count: usize, state: &mut WalState) -> Segment {
     let size = scan.size();
     let batches = scan.contents.batches.iter().take(count);
     let mut segment = Segment {

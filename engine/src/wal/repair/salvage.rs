@@ -19,6 +19,7 @@ use crate::types::RaftIndex;
 use crate::wal::files::{PARTIAL_SUFFIX, io_error, remove_if_exists};
 use crate::wal::format::{BLOCK_BYTES, ENTRY_OVERHEAD_BYTES, SegmentStart};
 use crate::wal::manifest::Manifest;
+use crate::wal::outline::Extent;
 use crate::wal::recovery::allocate::{acquire_segment, listed_free};
 use crate::wal::recovery::context::Context;
 use crate::wal::recovery::replay::{Content, replay};
@@ -93,20 +94,31 @@ pub(super) fn collect_entries(
         .as_ref()
         .map_or_else(Default::default, |checkpoint| (checkpoint.index, checkpoint.term));
     let mut content = Content { checkpoint, ..Content::default() };
+    content.log.segments = scans.iter().map(|scan| scan.path.clone()).collect();
+    let mut sorted: Vec<(&Outline, Extent)> = Vec::new();
+    for (segment, scan) in scans.iter().enumerate() {
+        sorted.extend(scan.contents.batches.iter().map(|(start, batch)| {
+            (batch, Extent { segment, start: *start, end: start + batch.size as u64, skipped: 0 })
+        }));
+    }
     // Sort, because a misdirected write may have put a batch after later ones.
-    let mut sorted: Vec<&Outline> = batches(scans).collect();
-    sorted.sort_by_key(|batch| (batch.header.sequence, batch.header.epoch));
-    let entries = sorted.iter().flat_map(|batch| &batch.entries);
-    for entry in entries.filter(|entry| entry.index > covered) {
+    sorted.sort_by_key(|(batch, _)| (batch.header.sequence, batch.header.epoch));
+    let entries = sorted.iter().flat_map(|&(batch, extent)| {
+        batch.entries.iter().zip((0..).map(move |skipped| Extent { skipped, ..extent }))
+    });
+    for (entry, extent) in entries.filter(|(entry, _)| entry.index > covered) {
         let follows = entry.index.0 <= content.last_index() + 1 && entry.term >= term;
-        if !follows || validate(identity, entry).is_err() || content.push_entry(entry).is_err() {
+        if !follows
+            || validate(identity, entry).is_err()
+            || content.push_entry(entry, extent).is_err()
+        {
             break;
         }
     }
     // Keep the newest term and vote even if entries are lost: Raft must never vote twice.
     let newest = sorted.last();
     let HardState { term: voted_in, vote, commit } =
-        newest.map(|batch| batch.header.hard_state).unwrap_or_default();
+        newest.map(|(batch, _)| batch.header.hard_state).unwrap_or_default();
     let term = content.entries.last().map_or(term, |last| last.term).max(voted_in);
     let last = RaftIndex(content.last_index());
     content.hard_state = HardState { term, vote, commit: commit.clamp(covered, last) };

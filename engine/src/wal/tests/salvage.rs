@@ -22,21 +22,27 @@ fn checkpoint() -> Checkpoint {
 
 /// A WAL of many segments with a checkpoint in the middle. The oldest segments were released.
 fn rig_with_checkpoint() -> Rig {
+    rig_with_appends_of(1)
+}
+
+/// As `rig_with_checkpoint`, with `count` entries in each append.
+fn rig_with_appends_of(count: u64) -> Rig {
     let mut rig = Rig::new(40);
     rig.world.make_dir(rig.machine, &directory());
     rig.world.make_file(rig.machine, &directory().join("c"), b"a checkpoint");
-    rig.run_and_kill(|io| async move {
+    rig.run_and_kill(move |io| async move {
         let (wal, _) = open_or_create(&io, tiny(Mode::Safe)).await.expect("sound");
-        for index in 1..=LAST {
-            wal.wait_durable(wal.append(entries(index..=index))).await.expect("sound");
-            if index == COVERED + 3 {
+        for first in (1..=LAST).filter(|index| (index - 1) % count == 0) {
+            let indexes = first..=LAST.min(first + count - 1);
+            wal.wait_durable(wal.append(entries(indexes.clone()))).await.expect("sound");
+            if indexes.contains(&(COVERED + 3)) {
                 wal.wait_durable(wal.append_checkpoint(checkpoint())).await.expect("sound");
                 wal.release_before(RaftIndex(COVERED + 1));
             }
         }
         io.sleep(Duration::from_secs(1)).await;
         let oldest = wal.gauges().oldest_index.0;
-        assert!((2..COVERED - 3).contains(&oldest), "{oldest}");
+        assert!(count > 1 || (2..COVERED - 3).contains(&oldest), "{oldest}");
     });
     rig
 }
@@ -75,6 +81,27 @@ fn corruption_below_the_checkpoint_loses_no_entry() {
         assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(1)));
         assert_holds(&accept(&mut rig).expect("no crash was injected"), last);
         assert_holds(&open(&mut rig), last);
+    }
+}
+
+/// The checkpoint is in the middle of an append, so the reader must skip some entries of a batch.
+#[test]
+fn a_read_only_repair_finds_what_a_repair_keeps() {
+    for (name, offset, _) in batches(&rig_with_appends_of(4)) {
+        let mut rig = rig_with_appends_of(4);
+        let path = directory().join(name);
+        assert!(rig.world.damage(rig.machine, &path, offset + 40, Damage::FlipBit(1)));
+        let read = rig.run_and_kill(|io| async move {
+            let known = RepairHints { checkpoint: Some(checkpoint()), ..NO_CHECKPOINT };
+            let opened =
+                Wal::open_read_only(&io, &directory(), &tiny(Mode::Safe), Some(&known)).await;
+            let (wal, recovered) = opened.expect("it is read");
+            let range = RaftIndex(COVERED + 1)..=RaftIndex(LAST);
+            wal.reread(&recovered, range, std::convert::identity).collect().await.expect("sound")
+        });
+        let mut kept = accept(&mut rig).expect("no crash was injected").entries;
+        kept.retain(|entry| entry.index.0 > COVERED);
+        assert_eq!(read, Some(kept));
     }
 }
 

@@ -161,8 +161,8 @@ fn dry_run(paths: &StorePaths, loss: &LossReport, is_wal_lost: bool) -> String {
     )
 }
 
-/// Repairs the WAL, and returns the report. Data is discarded only if the preview `loss` or a
-/// normal open finds damage.
+/// Repairs the WAL, and returns the report. No file is changed unless the preview `loss` or the
+/// checks of a start find damage.
 async fn repair(
     io: &Io,
     wal: &Path,
@@ -172,11 +172,10 @@ async fn repair(
     let directory = config.checkpoint_directory(wal);
     let opened = match loss.as_mut().and_then(|loss| loss.damage.take()) {
         Some(damage) => Err(damage),
-        None => Wal::open(io, wal, config.clone()).await,
+        None => Wal::open_read_only(io, wal, &config, None).await,
     };
     match opened {
-        Ok((writer, recovered)) => {
-            close(&writer, wal).await?;
+        Ok((_locked, recovered)) => {
             if let Some(checkpoint) = &recovered.checkpoint {
                 checkpoint::load(io, directory, &checkpoint.file, Some(checkpoint.root), |_, _| {
                     Ok(())
@@ -185,7 +184,7 @@ async fn repair(
             }
             let outcome = match recovered.doubt {
                 None => "nothing is damaged, nothing was discarded",
-                Some(_) => "its last write is torn or damaged, and was dropped; start the server",
+                Some(_) => "its last write is torn or damaged; start the server, which drops it",
             };
             return Ok(format!("{}: {outcome}", directory.display()));
         }
@@ -198,18 +197,11 @@ async fn repair(
         },
     }
     let (writer, recovered) = accept_loss(io, wal, config.clone()).await?;
-    close(&writer, wal).await?;
+    writer.close().await?;
     if let Some(loss) = loss {
         println!("{}", report::loss(&loss));
     }
     Ok(outcome(directory, &recovered))
-}
-
-async fn close(writer: &Wal, directory: &Path) -> Result<(), OpenError> {
-    writer.close().await.map_err(|failure| OpenError::Io {
-        file: directory.to_path_buf(),
-        source: std::io::Error::other(failure.to_string()),
-    })
 }
 
 fn outcome(directory: &Path, recovered: &Recovered) -> String {

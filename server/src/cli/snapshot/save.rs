@@ -11,8 +11,8 @@ use clap::ValueHint;
 use ringbolt_engine::etcd_files::export::DatabaseFile;
 use ringbolt_engine::replica::OpenError;
 use ringbolt_engine::state::State;
-use ringbolt_engine::store::{OfflineStore, StorePaths, read_surviving};
-use ringbolt_engine::wal::{self, Wal};
+use ringbolt_engine::store::{OfflineStore, StorePaths};
+use ringbolt_engine::wal;
 use ringbolt_io::{Io, error_text, process};
 
 use super::{EXIT_BAD_ARGUMENTS, Failure, warn};
@@ -21,10 +21,9 @@ use crate::cli::recover::report;
 use crate::config::keyspace::{DEFAULT_NAME, current_path};
 use crate::config::resolve_path;
 use crate::disk::convert::new_writes;
+use crate::disk::data_dir::keyspaces_path;
 use crate::disk::data_dir::offline::{self, Located};
-use crate::disk::data_dir::pairing::Listing;
 use crate::disk::data_dir::verdict::Command;
-use crate::disk::data_dir::{etcd, keyspaces_path};
 use crate::limits::SNAPSHOT_MESSAGE_BYTES;
 use crate::process::fatal::io_error_text;
 use crate::version::storage_version;
@@ -71,10 +70,10 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
     let Located { paths, pair, .. } =
         offline::locate(&options.data_dir, &directory, options.wal_dir.as_deref(), Command::Save)?;
     pair.warning().into_iter().for_each(warn);
-    let state = offline::as_owner(&options.data_dir, || match options.accept_loss {
+    let state = match options.accept_loss {
         true => offline::run(|io| surviving_state(io, paths)),
         false => offline::run(|io| newest_state(io, paths)),
-    })?;
+    }?;
     if is_stdout {
         let written = write(&state, &mut io::stdout().lock());
         written.map_err(|error| format!("standard output: {}", error_text(&error)))?;
@@ -87,12 +86,8 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
 /// Checks that the snapshot may be written to `path`. Like etcdctl, the command replaces an
 /// existing file, so the path must not be inside a store.
 fn check_target(data_dir: &Path, path: &Path) -> Result<(), String> {
+    offline::check_output(Some(data_dir), path)?;
     let (resolved, shown) = (resolve_path(path), path.display());
-    let beside = Listing::of(resolved.parent().unwrap_or(&resolved));
-    let is_store = |it: Listing| it.is_keyspace() || it.has_wal() || it.has_etcd_wal();
-    if etcd::below_member(data_dir, &resolved).is_some() || beside.is_ok_and(is_store) {
-        return Err(format!("{shown} is inside a store; name a file outside of it"));
-    }
     if resolved.exists() && !resolved.is_file() {
         return Err(format!("{shown} is not a regular file; name one, or - for standard output"));
     }
@@ -126,10 +121,7 @@ async fn newest_state(io: Io, paths: StorePaths) -> Result<State, String> {
 
 /// The state that `recover --accept-loss` would keep.
 async fn surviving_state(io: Io, paths: StorePaths) -> Result<State, String> {
-    if matches!(Wal::last_mode(&io, paths.wal_path()).await, Ok(wal::Mode::Memory)) {
-        return Err("a keyspace of --fsync=memory stores no data".into());
-    }
-    let read = read_surviving(&io, paths.wal_path(), paths.wal_config(wal::Mode::Safe)).await;
+    let read = OfflineStore::read_surviving(&io, &paths).await;
     let (loss, state) = read.map_err(|error| error.to_string())?;
     if let Some(damage) = &loss.damage {
         warn(format_args!("{}\n{}", report::damage(damage), report::loss(&loss)));

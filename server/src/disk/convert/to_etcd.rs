@@ -175,7 +175,6 @@ fn take_pending(
     intent: Intent,
 ) -> Result<Vec<Entry>, String> {
     let mut tail = std::mem::take(&mut store.entries);
-    tail.retain(|entry| entry.index > store.state.applied());
     if let Some(native) = tail.iter().find(|entry| unwrap(&entry.data).is_none()) {
         return Err(may_be_finished(native.index));
     }

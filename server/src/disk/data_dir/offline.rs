@@ -1,6 +1,8 @@
 //! Lets a subcommand use the store of a stopped member as safely as a server would. It locks the
-//! directory, finds the WAL that belongs to it, and runs the engine on an executor of its own.
+//! directory, finds the WAL that belongs to it, runs the engine on an executor of its own, and
+//! keeps the command's output out of any store.
 
+use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -14,8 +16,12 @@ use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 use super::marker::MARKER;
 use super::pairing::Listing;
 use super::verdict::{Action, Command, Pair};
-use super::{DirectoryState, identify, keyspaces_path, marker_path, wal_dir};
+use super::{
+    DirectoryState, etcd, has_own_member, identify, keyspaces_path, marker_path, migration, wal_dir,
+};
 use crate::config::keyspace::DEFAULT_NAME;
+use crate::config::resolve_path;
+use crate::disk::etcd_db::EtcdFile;
 
 /// The files of a keyspace that a command may use.
 pub struct Located {
@@ -42,8 +48,8 @@ where
     executor.run(task(io))
 }
 
-/// Under root, does `work` as the owner of the store in `data_dir`. Opening its WAL can create a
-/// segment, which the server must be able to open. Threads that `work` starts inherit the ids.
+/// Under root, does `work` as the owner of the store in `data_dir`. The files that a conversion
+/// writes must belong to the server's user. Threads that `work` starts inherit the ids.
 ///
 /// # Errors
 /// The ids cannot be changed, or the error of `work`.
@@ -73,12 +79,23 @@ pub fn lock(directory: &Path) -> Result<(), String> {
 }
 
 fn lock_marker(marker: &Path, directory: &Path) -> Result<(), String> {
-    match process::lock_until_exit(marker, Duration::ZERO) {
-        Err(error) if error.kind() == ErrorKind::WouldBlock => {
-            Err(format!("{}: a server is running on it; stop it first", directory.display()))
-        }
-        _ => Ok(()),
+    let is_held = match process::lock_until_exit(marker, Duration::ZERO) {
+        Ok(()) => false,
+        Err(error) => error.kind() == ErrorKind::WouldBlock || is_held_read_only(marker),
+    };
+    match is_held {
+        true => Err(format!("{}: a server is running on it; stop it first", directory.display())),
+        false => Ok(()),
     }
+}
+
+/// Tries for a shared lock on a marker that cannot be opened for writing, and keeps it until this
+/// process exits. Returns whether a server has the lock, as through another mount.
+fn is_held_read_only(marker: &Path) -> bool {
+    let Ok(file) = File::open(marker) else { return false };
+    let locked = file.try_lock_shared();
+    std::mem::forget(file);
+    matches!(locked, Err(TryLockError::WouldBlock))
 }
 
 /// Finds the files of the keyspace in `directory` for `command`, whose WAL flag is `given`.
@@ -105,12 +122,43 @@ pub fn find(
 pub fn read_store(data_dir: &Path, wal_root: Option<&Path>) -> Result<OfflineStore, String> {
     let directory = keyspaces_path(data_dir).join(DEFAULT_NAME);
     let paths = locate(data_dir, &directory, wal_root, Command::Export)?.paths;
-    as_owner(data_dir, || {
-        run(|io| async move {
-            let store = OfflineStore::read(&io, &paths).await;
-            store.map_err(|error| error.to_string())
-        })
+    run(|io| async move {
+        let store = OfflineStore::read(&io, &paths).await;
+        store.map_err(|error| error.to_string())
     })
+}
+
+/// Checks that a command may write its output to `path`. The store in `data_dir`, which it reads,
+/// must not get a new file, and no other store may lose one.
+///
+/// # Errors
+/// The path is inside a store.
+pub fn check_output(data_dir: Option<&Path>, path: &Path) -> Result<(), String> {
+    let resolved = resolve_path(path);
+    let is_in_input = data_dir.is_some_and(|it| is_in_store(it, &resolved));
+    let beside = Listing::of(resolved.parent().unwrap_or(&resolved));
+    let has_data = |it: Listing| it.is_keyspace() || it.has_wal() || it.has_etcd_wal();
+    // A script may keep its snapshot as `member/snap/db` of a backup folder, and replace it there.
+    let is_snapshot = || EtcdFile::open(&resolved).is_ok_and(|file| file.has_digest());
+    let is_in_other = resolved.is_file()
+        && resolved.ancestors().any(|it| has_store(it) && is_in_store(it, &resolved))
+        && !is_snapshot();
+    if is_in_input || is_in_other || beside.is_ok_and(has_data) {
+        return Err(format!("{} is inside a store; name a file outside of it", path.display()));
+    }
+    Ok(())
+}
+
+/// Whether `data_dir` has a store of Ringbolt, in any layout, or one of etcd.
+fn has_store(data_dir: &Path) -> bool {
+    has_own_member(data_dir) || migration::has_store(data_dir) || etcd::has_data(data_dir)
+}
+
+/// Whether the `resolved` path belongs to the store in `data_dir`, and is not merely beside it.
+fn is_in_store(data_dir: &Path, resolved: &Path) -> bool {
+    etcd::below_member(data_dir, resolved).is_some()
+        || resolved == resolve_path(&marker_path(data_dir))
+        || resolved.starts_with(resolve_path(&keyspaces_path(data_dir)))
 }
 
 /// As `find`, after it has locked the store in `data_dir` and checked that it has this keyspace.

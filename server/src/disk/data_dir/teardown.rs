@@ -3,18 +3,20 @@
 //!
 //! Such a store is in `member.partial/`, or it is of layout 5 and its marker says `ringbolt
 //! unfinished`. The marker is the last file to go, so an interrupted removal can be repeated. Only
-//! files are removed: a folder that was set aside stays in the data directory.
+//! its own files are removed: folders and the operator's files stay in the data directory.
 //!
 //! A store with the file `KEEP` is set aside whole instead.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use ringbolt_engine::store::MEMBER_FILE;
+use ringbolt_engine::wal::MANIFEST_FILE;
 use ringbolt_io::process::{self, create_private_dir};
 
 use super::etcd::{self, Converted};
 use super::marker::{self, MARKER};
-use super::pairing::{DATA_RECORD, Listing, PENDING, WAL_RECORD};
+use super::pairing::{DATA_RECORD, LOCK, Listing, PENDING, WAL_RECORD};
 use super::verdict::Pair;
 use super::{KEYSPACES, MEMBER, PARTIAL, UNSTARTED};
 use super::{files, handback, has_own_member, kept, marker_path, migration, started, unpaired};
@@ -236,10 +238,12 @@ pub fn own_wal(keyspace: &Listing, wal_root: Option<&Path>) -> Result<Option<Pat
     Ok(None)
 }
 
-/// Removes the files of a directory, its record last, and the directory unless it is a mount point.
+/// Removes the store's files in a directory, its record last, and then the directory, unless it is
+/// a mount point or has other files.
 fn remove_directory(directory: &Listing) -> Result<(), String> {
     let is_record = |name: &&String| [DATA_RECORD, WAL_RECORD, PENDING].contains(&name.as_str());
-    let (records, others): (Vec<_>, Vec<_>) = directory.names.iter().partition(is_record);
+    let (records, others): (Vec<_>, Vec<_>) =
+        directory.names.iter().filter(|name| is_own_file(name)).partition(is_record);
     for names in [others, records] {
         for path in names.iter().map(|name| directory.path.join(name)) {
             files::remove_file(&path)?;
@@ -248,4 +252,17 @@ fn remove_directory(directory: &Listing) -> Result<(), String> {
     }
     let _may_be_mounted = fs::remove_dir(&directory.path);
     Ok(())
+}
+
+/// Whether a keyspace or its WAL has files of this name. Any other file is the operator's, and
+/// nothing shows that it is obsolete.
+fn is_own_file(name: &str) -> bool {
+    const STEMS: [&str; 6] =
+        [MANIFEST_FILE, MEMBER_FILE, WAL_RECORD, DATA_RECORD, LOCK, "etcd-snapshot"];
+    const KINDS: [&str; 6] = ["wal", "checkpoint", "partial", "reserve", "headroom", "cut"];
+    let has_stem = |stem| {
+        name.strip_prefix(stem).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '-']))
+    };
+    STEMS.into_iter().any(has_stem)
+        || name.rsplit_once('.').is_some_and(|(_, kind)| KINDS.contains(&kind))
 }
