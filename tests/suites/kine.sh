@@ -136,6 +136,7 @@ refuse_bad_files() { # refuse_bad_files FILE: copies of it are damaged
 
     refused 'has rows' export kine --data-dir="$WORK/files/data" --to="$1"
     refused 'not a database' export kine --data-dir="$WORK/files/data" --to="$dir/foreign.db"
+    refused 'inside a store' export kine --data-dir="$WORK/files/data" --to="$WORK/files/data/member/snap"
     refused 'bad' export kine --data-dir="$dir" --to="$dir/new.db"
     refused 'foreign.db' export kine --snapshot="$dir/foreign.db" --to="$dir/new.db"
     (trap '' XFSZ; ulimit -f 24
@@ -147,16 +148,15 @@ refuse_bad_files() { # refuse_bad_files FILE: copies of it are damaged
 
 # shellcheck disable=SC2016 # the inner shell expands its own arguments
 part_root() { # an export that fills its disk, and one of another user's store
-    local files=$WORK/owned/data
+    local files=$WORK/owned/data before
     unshare -m true 2>/dev/null || { not_checked "a full disk and another user's store, which need root"; return; }
     start_server owned
     for _ in 1 2 3 4 5 6; do head -c 1000000 /dev/urandom | ctl put "/k/$RANDOM" >/dev/null; done
     kill_server
     chown -R 4242:4242 "$files"
-    refused 'permission denied' export kine --data-dir="$files" --to="$WORK/owned.db"
-    expect_said 'ran as user 4242'
-    chmod 755 "$WORK" "$WORK/owned"
+    before=$(find "$files" -type f -exec cksum {} +)
     admin export kine --data-dir="$files" --to="$WORK/owned.db"
+    expect "the exported files" "$(find "$files" -type f -exec cksum {} +)" "$before"
     expect "the files of root" "$(find "$files" ! -uid 4242)" ''
     expect "the table's owner" "$(stat -c %u "$WORK/owned.db")" 0
     mkdir "$WORK/small"

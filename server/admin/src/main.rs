@@ -25,8 +25,6 @@
 //! - `Staging::clear` (`backup restore`, `import kine`): files in the target directory. Proof: the
 //!   directory was empty, or its locked marker says `ringbolt unfinished`, which no server has
 //!   served. Any other entry refuses.
-//! - `offline::read_store` (`export kine --data-dir`): a torn tail of the WAL, as a start does.
-//!   Proof: the WAL's lock and watermark.
 //! - `Drop` of `NewFile` (`export kine`): the SQLite file and its journal, after a failure. Proof:
 //!   this process created the file exclusively, committed nothing, and no other process has it open
 //!   or locked.

@@ -138,6 +138,39 @@ fn an_export_keeps_history_after_the_last_shared_revision() {
     assert!(export::write(&state, &file.endpoint()).unwrap_err().contains("has rows"));
 }
 
+/// A copy without its WAL has the bytes of a database that was closed before those writes, so only
+/// the WAL's index can tell the two apart.
+#[test]
+fn a_database_whose_wal_was_left_behind_is_refused() {
+    let (file, copy) = (File::new("running"), File::new("copied"));
+    export::write(&store(&[vec![(b"a", true)]]), &file.endpoint()).unwrap();
+    let kine = Connection::open(&file.path).unwrap();
+    let write = "INSERT INTO kine VALUES (3, 'b', 1, 0, 0, 0, 0, 'new', NULL)";
+    kine.execute_batch(&format!("PRAGMA journal_mode = WAL; {write}")).unwrap();
+    let import_with = |extension| {
+        fs::copy(file.path.with_extension(extension), copy.path.with_extension(extension)).unwrap();
+        import::read(&copy.endpoint()).map(|(state, report)| (listing(&state), report.notes()))
+    };
+    assert!(import_with("db").unwrap().1.contains("state.db-wal is missing"));
+    assert!(import_with("db-shm").unwrap_err().contains("did not stop cleanly"));
+    assert_eq!(import_with("db-wal").unwrap().0, ["a=0 2/2/1", "b=new 3/3/1"]);
+    let index = copy.path.with_extension("db-shm");
+    fs::remove_file(&index).unwrap();
+    assert!(import_with("db-wal").unwrap().0.len() == 2 && !index.exists(), "it only reads");
+}
+
+#[test]
+fn an_export_leaves_the_database_of_another_program_alone() {
+    let (file, state) = (File::new("foreign"), store(&[vec![(b"a", true)]]));
+    let run = |statement| Connection::open(&file.path).unwrap().execute_batch(statement).unwrap();
+    run("CREATE TABLE notes (id INTEGER PRIMARY KEY AUTOINCREMENT)");
+    let before = fs::read(&file.path).unwrap();
+    assert!(export::write(&state, &file.endpoint()).unwrap_err().contains("another program's"));
+    assert!(fs::read(&file.path).unwrap() == before);
+    run("DROP TABLE notes");
+    export::write(&state, &file.endpoint()).unwrap();
+}
+
 /// The export names a key that the database cannot hold. It refuses before it connects, so the test
 /// needs no server.
 #[test]

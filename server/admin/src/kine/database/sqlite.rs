@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use rusqlite::config::DbConfig;
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ErrorCode, OpenFlags, OptionalExtension, params};
 use rustix::process::{FlockType, fcntl_getlk};
@@ -22,6 +23,13 @@ const CREATE_TABLE: &str = "CREATE TABLE IF NOT EXISTS kine (id INTEGER PRIMARY 
 const CREATE_OWN_INDEX: &str = "CREATE INDEX IF NOT EXISTS \
     kine_id_compact_rev_key_with_prev_revision_index ON kine (id, name, prev_revision) \
     WHERE name != 'compact_rev_key' AND prev_revision != 0";
+const COUNT_KINE_TABLES: &str =
+    "SELECT COUNT(*) FROM sqlite_schema WHERE type = 'table' AND name = 'kine'";
+/// Litestream adds its tables to a database that it replicates, also to kine's.
+const COUNT_USER_TABLES: &str = "SELECT COUNT(*) FROM sqlite_schema \
+    WHERE name NOT GLOB 'sqlite_*' AND name NOT GLOB '_litestream_*'";
+const FOREIGN: &str = "the file has other tables and no table kine, so it is another program's \
+                       database; give a new file";
 const REPAIR: &str = "restore the file from a backup, or salvage it with sqlite3's .recover";
 /// Where the file's header has its write version, and the version that means WAL mode.
 const WRITE_VERSION_OFFSET: u64 = 18;
@@ -49,6 +57,9 @@ impl Sqlite {
         // SQLite looks for the WAL beside the target of a symbolic link.
         let path = fs::canonicalize(path).map_err(io_error)?;
         let lacks_wal = lacks_wal(&path);
+        if lacks_wal && access == Access::Read {
+            require_no_index(&path)?;
+        }
         Ok(Sqlite { connection: connect(&path, access)?, path, lacks_wal, new_file })
     }
 
@@ -60,8 +71,7 @@ impl Sqlite {
 impl Database for Sqlite {
     fn begin_read(&mut self) -> Result<(), String> {
         self.run("BEGIN")?;
-        let tables = "SELECT COUNT(*) FROM sqlite_schema WHERE type = 'table' AND name = 'kine'";
-        if self.number(tables)? == 0 {
+        if self.number(COUNT_KINE_TABLES)? == 0 {
             return Err(NO_TABLE.into());
         }
         // SQLite has no checksums, and a scan of a damaged tree can silently leave out rows.
@@ -83,7 +93,11 @@ impl Database for Sqlite {
     }
 
     fn begin_write(&mut self) -> Result<(), String> {
-        self.run(&format!("PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE; {CREATE_TABLE}"))?;
+        self.run("PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE")?;
+        if self.number(COUNT_KINE_TABLES)? == 0 && self.number(COUNT_USER_TABLES)? > 0 {
+            return Err(FOREIGN.into());
+        }
+        self.run(CREATE_TABLE)?;
         require_empty(self)?;
         self.run(&(create_indexes() + CREATE_OWN_INDEX))
     }
@@ -183,17 +197,28 @@ fn create(path: &Path) -> Result<NewFile, String> {
 
 fn connect(path: &Path, access: Access) -> Result<Connection, String> {
     require_unused(path)?;
-    // Even a reader creates -wal and -shm files and leaves them, unless the file is immutable.
+    // Even a reader creates -wal and -shm files and leaves them, unless the file is immutable. To
+    // read a WAL, exclusive mode keeps its index in memory instead. A read-only file cannot take
+    // the lock for that mode, so it takes none, like an immutable one. `end_read` notices a kine
+    // that has started meanwhile.
     let (mode, flags) = match access {
         Access::Read if journal(path).is_none() => {
             ("immutable=1", OpenFlags::SQLITE_OPEN_READ_ONLY)
         }
-        Access::Read => ("mode=ro", OpenFlags::SQLITE_OPEN_READ_ONLY),
+        Access::Read => ("mode=ro&vfs=unix-none", OpenFlags::SQLITE_OPEN_READ_ONLY),
         Access::Write => ("mode=rw", OpenFlags::SQLITE_OPEN_READ_WRITE),
     };
     let uri =
         format!("file:{}?{mode}", percent_encode(path.as_os_str().as_bytes(), NON_ALPHANUMERIC));
-    Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI).map_err(error)
+    let connection =
+        Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI).map_err(error)?;
+    if access == Access::Read {
+        connection
+            .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)
+            .map_err(error)?;
+        connection.execute_batch("PRAGMA locking_mode = EXCLUSIVE").map_err(error)?;
+    }
+    Ok(connection)
 }
 
 /// Fails if another process uses the file, or if the path is not a regular file.
@@ -230,6 +255,22 @@ fn lacks_wal(path: &Path) -> bool {
     let mut read = || File::open(path)?.read_exact_at(&mut version, WRITE_VERSION_OFFSET);
     let is_wal_mode = path.is_file() && read().is_ok() && version == [WRITE_VERSION_WAL];
     is_wal_mode && !beside(path, "-wal").exists()
+}
+
+/// Fails if the database, which lacks its WAL, has that WAL's index beside it. A clean stop removes
+/// the index first, so this proves that the WAL was left behind.
+fn require_no_index(path: &Path) -> Result<(), String> {
+    let (index, wal) = (beside(path, "-shm"), beside(path, "-wal"));
+    if !index.exists() {
+        return Ok(());
+    }
+    Err(format!(
+        "{} is missing, and {} shows that kine did not stop cleanly, so the newest writes are in \
+         the missing file; copy it here too. If it is lost, import the older writes after: rm {}",
+        wal.display(),
+        index.display(),
+        ringbolt_io::shell_word(&index.to_string_lossy())
+    ))
 }
 
 /// Whether another process, of any user or namespace, has a lock on the file. In WAL mode, kine's

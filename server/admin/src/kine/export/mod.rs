@@ -42,6 +42,9 @@ pub struct Options {
 /// The store cannot be read, or the table has rows or cannot be written. It gets no row then.
 pub fn run(options: Options) -> Result<(), String> {
     let endpoint = Endpoint::resolve("--to", options.to.as_deref(), &options.tls)?;
+    if let Endpoint::Sqlite(path) = &endpoint {
+        offline::check_output(options.data_dir.as_deref(), path)?;
+    }
     let (state, notes) = match (&options.data_dir, &options.snapshot) {
         (Some(directory), _) => read_directory(directory, options.wal_dir.as_deref())?,
         (None, Some(file)) => read_snapshot(file)?,
@@ -57,8 +60,7 @@ fn read_directory(
     wal_dir: Option<&Path>,
 ) -> Result<(State, Vec<String>), String> {
     let store = offline::read_store(directory, wal_dir)?;
-    let applied = store.state.applied();
-    let is_undecided = store.entries.iter().any(|it| it.index > applied && !it.data.is_empty());
+    let is_undecided = store.entries.iter().any(|it| !it.data.is_empty());
     if is_undecided || store.may_have_lost {
         return Err(format!(
             "{}: the member stopped before it knew which of its last writes count; start it with \
