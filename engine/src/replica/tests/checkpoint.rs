@@ -157,9 +157,13 @@ fn a_checkpoint_is_not_followed_by_a_needless_one() {
 /// leftovers, which on a full disk are the only space available for the next checkpoint.
 #[test]
 fn a_crash_during_a_checkpoint_loses_nothing() {
-    let mut runs = (0, 0);
     for (kind, seed) in [(CrashKind::Process, 100), (CrashKind::Power, 200)] {
-        for step in 0..168 {
+        // Move the crash on until it has come after the checkpoint often enough.
+        let mut runs = (0, 0);
+        for step in 0..400 {
+            if runs.0 == 20 {
+                break;
+            }
             let mut harness = Harness::new(seed + step);
             let acked = Rc::new(RefCell::new(Vec::new()));
             let into = acked.clone();
@@ -178,8 +182,8 @@ fn a_crash_during_a_checkpoint_loses_nothing() {
             let acked = acked.borrow().clone();
             check(&mut harness, acked);
         }
+        assert!(runs.0 == 20 && runs.1 > 5, "crashes lie on both sides: {runs:?}");
     }
-    assert!(runs.0 > 5 && runs.1 > 5, "crashes lie on both sides: {runs:?}");
 }
 
 /// The directory has an intact checkpoint of an older state whose file name sorts last. Startup
