@@ -119,6 +119,21 @@ pub const KEYSPACE_RECORD_REVISIONS: i64 = 1 << 30;
 /// How far above its recorded revision a lost keyspace starts again. It leaves room for jumps of
 /// the revision (fences) that were not recorded before the loss.
 pub const KEYSPACE_FENCE_REVISIONS: i64 = 4 * REVISIONS_UNKNOWN_MAX;
+/// When the clock's revision, at which a restored store begins, was 0: 2026-01-01, in Unix time.
+/// The constants that define it must never make it fall from one release to the next.
+pub const CLOCK_EPOCH_S: u64 = 1_767_225_600;
+/// How fast the clock's revision grows, which is faster than a store writes for long.
+pub const CLOCK_REVISIONS_PER_S: i64 = 200_000;
+/// The lowest revision of the clock. It is above that of any store that was only bumped by hand.
+pub const CLOCK_REVISION_MIN: i64 = 1_000_000_000_000;
+/// The highest revision of the clock, which is reached in 2040. Lua clients print only 14 digits.
+pub const CLOCK_REVISION_MAX: i64 = 90 * CLOCK_REVISION_MIN;
+/// The least jump of a restored store that is ahead of the clock. It leaves room for the fences
+/// that came after the backup.
+pub const CLOCK_REVISION_STEP: i64 = 100_000_000_000;
+/// The term of a restored store is its revision divided by this.
+pub const CLOCK_REVISIONS_PER_TERM: i64 = 1000;
+const _: () = assert!(CLOCK_REVISION_STEP > 20 * REVISIONS_UNKNOWN_MAX);
 /// How often a start or a membership change that waits for the other keyspaces checks on them.
 pub const KEYSPACE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// For how many heartbeats the commit index must rest before it gets a WAL write of its own.

@@ -33,12 +33,12 @@ use crate::peer::frame::Refusal;
 use crate::peer::{Dialer, Local, LocalFuture, Network, Transport};
 use crate::state::{Command, FORMAT_LEVEL, Member, Origin, State};
 use crate::store::config::{Bootstrap, OpenError, ReplicaConfig};
-use crate::store::copy;
 use crate::store::member_file::Phase;
 use crate::store::member_record::MemberRecord;
 use crate::store::memory_limit::MemoryGuard;
 use crate::store::startup::{Restored, restore};
 use crate::store::storage::{self, ceiling_for};
+use crate::store::{Jump, copy};
 use crate::types::{RaftIndex, Revision, Term};
 use crate::wal::{Failure, Recovered};
 
@@ -110,6 +110,9 @@ impl Replica {
             replica.directory.begin(&wal).await;
         }
         if let Some(record) = checkpoint {
+            if !replica.state.borrow().is_established() {
+                replica.cluster.jump.set(Jump::load(&replica.io, &replica.config.directory).await);
+            }
             replica.checkpointer.set_loaded(&wal, &record).await;
             // The previous run may have crashed before it released the covered segments.
             wal.release_before(record.index.next());
@@ -283,6 +286,9 @@ impl Replica {
                 // it had lost. If this fails, the next turn stops the member.
                 let _ = wal.record_fence().await;
             }
+            if let Some(jump) = self.cluster.jump.take() {
+                jump.forget(&self.io, &self.config.directory).await;
+            }
             self.lifecycle.end_recovery();
             self.lifecycle.serve();
             self.tell_siblings();
@@ -340,7 +346,14 @@ impl Replica {
             let own = Member::new(self.identity.member_id, self.config.peer_urls.clone());
             self.propose_at_open(Command::first_member(own)).await?;
         }
+        if self.skip_terms() {
+            self.propose_at_open(Command::Nothing).await?;
+        }
         while let Some(command) = self.next_setting().or_else(|| self.attributes_to_publish()) {
+            if let Command::Fence { revision, .. } = command {
+                // RP5: a member without peers applies an entry without checking its ceiling.
+                wal.reserve_revisions(ceiling_for(revision)).await.map_err(failed)?;
+            }
             self.propose_at_open(command).await?;
         }
         wal.reserve_checkpoint_space(self.state.borrow().checkpoint_bytes());

@@ -11,6 +11,7 @@
 //! | `storage`, `checkpoint_files` | the WAL and the checkpoints, in the terms of Raft |
 //! | `bootstrap`, `follow` | which member of which cluster a keyspace without data is |
 //! | `copy`, `marker` | whether the directory is a copy; what a start tells later ones |
+//! | `jump` | how far the revision and the term jump after a restore |
 //! | `plan`, `next_file` | the decisions of a start, before and after the replay, without I/O |
 //! | `startup`, `preload`, `replay` | opening the files, and applying the committed entries |
 //! | `force`, `set_aside` | `--force-new-cluster`; the files that a member gives up |
@@ -60,6 +61,7 @@ pub(crate) mod config;
 pub(crate) mod copy;
 mod follow;
 pub(crate) mod force;
+mod jump;
 mod marker;
 pub(crate) mod member_file;
 pub(crate) mod member_record;
@@ -77,6 +79,7 @@ pub(crate) mod startup;
 pub(crate) mod storage;
 
 pub use follow::ACCEPT_LOSS_FILE;
+pub use jump::{Jump, clock_revision};
 pub use marker::{COPY_FILE, FORCED_FILE};
 pub use member_file::{MEMBER_FILE, listed_members, lists_no_peer};
 pub use mixed::{KEYSPACES_REFUSED, MixedRecord};

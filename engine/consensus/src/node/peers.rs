@@ -1,7 +1,7 @@
 //! Operations between two steps: membership, the state of followers, and leadership transfer.
 
 use bytes::Bytes;
-use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2};
+use raft::eraftpb::{ConfChangeSingle, ConfChangeType, ConfChangeV2, MessageType};
 use raft::{ProgressState, StateRole, Storage};
 
 use super::{Node, message};
@@ -266,6 +266,22 @@ impl Node {
         if self.is_leader() {
             let term = self.term();
             self.raw.raft.become_follower(term, 0);
+        }
+    }
+
+    /// Gives up leadership, and at once asks to be elected again in a term above `term`. As in a
+    /// transfer, the followers vote although they have just heard from their leader.
+    pub fn skip_to_term(&mut self, term: u64) {
+        if !self.is_leader() || term <= self.term() {
+            return;
+        }
+        self.raw.raft.become_follower(term, 0);
+        if self.prepare_campaign() {
+            let mut start = raft::eraftpb::Message { term, ..Default::default() };
+            start.set_msg_type(MessageType::MsgTimeoutNow);
+            // If raft-rs declines, the election timeout starts the campaign.
+            let _ = self.raw.raft.step(start);
+            self.note_election();
         }
     }
 

@@ -1,9 +1,10 @@
 //! The commands that the leader proposes without a client's request.
 //!
 //! The leader compares the replicated state with what it should be, and proposes one command at a
-//! time until they match. The commands restore the member list after a loss, give the history an
-//! id, set the format level and the cluster version, and promote learners. In a keyspace other than
-//! `default`, they copy the membership changes of `default`.
+//! time until they match. The commands restore the member list after a loss, move the revision of
+//! a restored store ahead, give the history an id, set the format level and the cluster version,
+//! and promote learners. In a keyspace other than `default`, they copy the membership changes of
+//! `default`.
 
 use std::rc::Rc;
 
@@ -11,6 +12,8 @@ use crate::replica::open::major_minor;
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, wait_for_result};
 use crate::state::{Command, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, Member, MemberChange, Origin};
+use crate::store::Jump;
+use crate::types::Term;
 
 /// Every release that can have peers has at least this format level.
 const PEER_FORMAT_LEVEL_MIN: u32 = 2;
@@ -34,7 +37,29 @@ impl Replica {
         if !self.cluster.record.log_format().may_log_settings() {
             return self.next_mixed_duty();
         }
+        if self.skip_terms() {
+            return None;
+        }
         self.next_setting().or_else(|| self.next_member_change().map(Command::MemberChange))
+    }
+
+    /// The jump that a restore has asked for, as long as no member can have served a client.
+    fn due_jump(&self) -> Option<Jump> {
+        self.cluster.jump.get().filter(|_| !self.state.borrow().is_established())
+    }
+
+    /// Lets the first leader of a restored store stand again in the term of its clock. Returns
+    /// whether it does. Only the leader skips, because a member that started late with a later term
+    /// of its own would depose it.
+    pub(in crate::replica) fn skip_terms(&self) -> bool {
+        let Some(jump) = self.due_jump() else { return false };
+        let (mut core, revision) = (self.core.borrow_mut(), self.state.borrow().mvcc.revision());
+        let Some(term) = jump.next_term(Term(core.node.term()), revision, self.io.wall()) else {
+            return false;
+        };
+        core.node.skip_to_term(term.0);
+        self.signals.turn.notify();
+        true
     }
 
     /// The next command that brings the replicated settings up to date.
@@ -47,6 +72,11 @@ impl Replica {
             && (state.members.is_empty() || state.members.version < members.version)
         {
             return Some(Command::MemberList(members.clone()));
+        }
+        let (term, revision) = (Term(self.term()), state.mvcc.revision());
+        if let Some(revision) = self.due_jump().and_then(|jump| jump.fence(term, revision)) {
+            tracing::info!(%revision, "this store was restored: revisions jump");
+            return Some(Command::Fence { revision, compacted: revision });
         }
         let level_of = |id| self.cluster.peer_status(id, |status| status.format_level);
         // Guess the level of a peer without a status. A member that has never started does not hold

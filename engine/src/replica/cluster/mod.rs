@@ -70,6 +70,7 @@ use crate::limits::PEER_STATUS_INTERVAL;
 use crate::peer::frame::Status;
 use crate::peer::{Network, PeerStatus};
 use crate::state::State;
+use crate::store::Jump;
 use crate::store::member_record::MemberRecord;
 use crate::types::MemberId;
 
@@ -109,6 +110,8 @@ pub(super) struct Cluster {
     pub(super) members_changed: Cell<bool>,
     pub(super) counters: RefCell<Counters>,
     pub(super) duty_due: Notify,
+    /// What a restore has asked the first leader to raise, until this member is ready.
+    pub(super) jump: Cell<Option<Jump>>,
     pub(super) failover: leadership::Failover,
     /// The ticks since this member last knew a leader.
     leaderless_ticks: Cell<u32>,
@@ -168,6 +171,7 @@ impl Cluster {
             members_changed: Cell::new(false),
             counters: RefCell::default(),
             duty_due: Notify::default(),
+            jump: Cell::new(None),
             failover: leadership::Failover::default(),
             leaderless_ticks: Cell::new(0),
         }

@@ -26,6 +26,7 @@ mod page_cache;
 mod preload;
 mod readers;
 mod restarts;
+mod restore;
 mod round_trips;
 mod set_aside;
 mod sharing;
