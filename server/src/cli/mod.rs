@@ -7,6 +7,7 @@ pub mod early_exit;
 pub mod manual;
 pub mod progress;
 pub mod recover;
+pub mod restore_revision;
 pub mod restore_target;
 pub mod snapshot;
 pub mod temporary;

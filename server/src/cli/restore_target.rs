@@ -13,6 +13,7 @@ use ringbolt_engine::wal::HardState;
 use ringbolt_io::process;
 
 use super::progress;
+use super::restore_revision::NewRevision;
 use crate::config::initial_cluster::InitialCluster;
 use crate::config::keyspace::{self, DEFAULT_NAME};
 use crate::config::resolve_path;
@@ -66,6 +67,10 @@ pub struct Restored {
     pub identity: Identity,
     /// `HashKV` at the store's revision.
     pub hash: HashKv,
+    /// Why clients may miss changes. The caller prints it.
+    pub warning: Option<String>,
+    /// What has happened to the revision.
+    note: Option<String>,
     keys: u64,
     leases: usize,
     size_bytes: u64,
@@ -75,7 +80,7 @@ pub struct Restored {
     /// Why the disk is too small for the server to take writes.
     disk_shortage: Option<String>,
     /// Why folders of an earlier conversion stay beside the new store.
-    warnings: Vec<String>,
+    kept_folders: Vec<String>,
 }
 
 impl RestoreTarget {
@@ -197,6 +202,18 @@ impl Restore {
         &self.data_dir
     }
 
+    /// As `finish`, for a store that clients have used before. Its revision goes to `revision`, and
+    /// its term jumps ahead at the first start.
+    ///
+    /// # Errors
+    /// As `finish`, or the revision is out of range.
+    pub fn finish_at(self, mut state: State, revision: NewRevision) -> Result<Restored, String> {
+        let old = state.mvcc.revision();
+        self.staging.request(revision.apply(&mut state)?)?;
+        let (note, warning) = (revision.explain(old), revision.warning(old));
+        Ok(Restored { note, warning, ..self.finish(state)? })
+    }
+
     /// Writes `state` as the first state of the new cluster, and makes the directory startable.
     ///
     /// # Errors
@@ -216,13 +233,15 @@ impl Restore {
             keys: state.mvcc.keys_count(),
             leases: state.leases.len(),
             size_bytes: state.db_size_bytes(),
-            warnings: Vec::new(),
+            warning: None,
+            note: None,
+            kept_folders: Vec::new(),
         };
         let bar = progress::bytes("writing the store", Some(state.checkpoint_bytes()));
         staging.write(store, move |bytes| bar.set_position(bytes))?;
         staging.commit()?;
         let moves = kept::move_in(&restored.data_dir, &[]).into_iter();
-        Ok(Restored { warnings: moves.filter_map(Result::err).collect(), ..restored })
+        Ok(Restored { kept_folders: moves.filter_map(Result::err).collect(), ..restored })
     }
 }
 
@@ -242,6 +261,7 @@ impl fmt::Display for Restored {
         ];
         let lines = rows.map(|(name, value)| format!("{name:<20}{value}"));
         write!(f, "{}", lines.join("\n"))?;
+        self.note.iter().try_for_each(|note| write!(f, "\n\n{note}"))?;
         if effective_quota_bytes(0).is_some_and(|quota| self.size_bytes >= quota / 4 * 3) {
             let quota = 2 * self.size_bytes;
             write!(f, "\n\nThe default quota leaves this store little or no room; ")?;
@@ -254,6 +274,6 @@ impl fmt::Display for Restored {
         if let Some(shortage) = &self.disk_shortage {
             write!(f, "\n\nThe server may refuse writes: the store needs {shortage}")?;
         }
-        self.warnings.iter().try_for_each(|warning| write!(f, "\n\n{warning}."))
+        self.kept_folders.iter().try_for_each(|reason| write!(f, "\n\n{reason}."))
     }
 }

@@ -13,6 +13,7 @@ use ringbolt_engine::state::State;
 use super::input::Input;
 use super::{EXIT_BAD_ARGUMENTS, Failure, digest, warn};
 use crate::cli::progress;
+use crate::cli::restore_revision::NewRevision;
 use crate::cli::restore_target::RestoreTarget;
 use crate::config::number::{parse_bool, parse_uint};
 
@@ -23,11 +24,10 @@ type Loaded = Result<(State, Vec<String>), String>;
 pub(super) struct Options {
     #[command(flatten)]
     target: RestoreTarget,
-    /// Raise the revision by this much, so that clients never see it go back. Needs
-    /// --mark-compacted.
-    #[arg(long, value_name = "NUMBER", default_value = "0")]
-    #[arg(value_parser = parse_uint, value_hint = ValueHint::Other)]
-    bump_revision: u64,
+    /// Raise the revision by exactly this much, with --mark-compacted; 0 keeps the revision and the
+    /// history [default: above all that clients have seen]
+    #[arg(long, value_name = "NUMBER", value_parser = parse_uint, value_hint = ValueHint::Other)]
+    bump_revision: Option<u64>,
     /// Compact at the raised revision, so that watchers list again. Needs --bump-revision.
     #[arg(long, value_name = "BOOL", action = ArgAction::Set, value_parser = boolean)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -47,7 +47,8 @@ fn boolean(text: &str) -> Result<bool, &'static str> {
 
 /// Restores, and returns the report.
 pub(super) fn run(input: &Input, options: &Options) -> Result<String, Failure> {
-    if (options.bump_revision > 0) != (options.mark_compacted == Some(true)) {
+    if options.bump_revision.is_some_and(|bump| bump > 0) != (options.mark_compacted == Some(true))
+    {
         let message = "give both --bump-revision, above 0, and --mark-compacted, or neither";
         return Err(Failure { code: EXIT_BAD_ARGUMENTS, message: message.to_owned() });
     }
@@ -56,13 +57,15 @@ pub(super) fn run(input: &Input, options: &Options) -> Result<String, Failure> {
     }
     let restore = options.target.begin()?;
     let loaded = load_input(input, restore.directory(), options.skip_hash_check == Some(true));
-    let (mut state, warnings) = loaded?;
+    let (state, warnings) = loaded?;
     warnings.iter().for_each(warn);
-    if options.bump_revision > 0 {
-        let revision = bumped(state.mvcc.revision(), options.bump_revision)?;
-        state.fence_offline(revision, revision)?;
-    }
-    Ok(restore.finish(state)?.to_string())
+    // etcdutl adds to the revision of the last record, which can be lower after a compaction, so
+    // our result is never below etcdutl's.
+    let revision = state.mvcc.revision();
+    let bump = options.bump_revision.map(|bump| check_bump(revision, bump)).transpose()?;
+    let restored = restore.finish_at(state, NewRevision::of(bump, revision))?;
+    restored.warning.iter().for_each(warn);
+    Ok(restored.to_string())
 }
 
 /// Reads a snapshot in any packing, and verifies its digest. Also returns warnings to show. A file
@@ -113,13 +116,11 @@ fn read(input: &Input, directory: &Path, skips_digest: bool) -> Loaded {
     Ok((state, [warnings, imported.warnings, of_state].concat()))
 }
 
-/// Applies `--bump-revision` to the store's revision. etcdutl adds to the revision of the last
-/// record, which can be lower after a compaction, so our result is never below etcdutl's.
-fn bumped(revision: Revision, bump: u64) -> Result<Revision, String> {
+fn check_bump(revision: Revision, bump: u64) -> Result<i64, String> {
     // Half of the range stays for the revisions to come.
     let bump_max = (COUNTER_MAX / 2).saturating_sub(revision.0.cast_unsigned());
     if bump > bump_max {
         return Err(format!("--bump-revision can be at most {bump_max} for this snapshot"));
     }
-    Ok(Revision(revision.0 + bump.cast_signed()))
+    Ok(bump.cast_signed())
 }

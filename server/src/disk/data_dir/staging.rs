@@ -7,7 +7,7 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::store::{NewStore, StorePaths};
+use ringbolt_engine::store::{Jump, NewStore, StorePaths};
 use ringbolt_io::process;
 
 use super::etcd::{self, Converted};
@@ -146,6 +146,16 @@ impl Staging {
         let paths = StorePaths { directory: self.directory.clone(), wal };
         let written = offline::run(|io| async move { store.write(&io, &paths, progress).await });
         written.map_err(|error| format!("cannot write the new store: {error}"))
+    }
+
+    /// Asks the store's first leader for `jump`.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn request(&self, jump: Jump) -> Result<(), String> {
+        let path = self.directory.join(jump.file());
+        process::write_text(&path, "").map_err(|error| io_error_text(&path, &error))?;
+        sync_directory(&self.directory)
     }
 
     /// Makes the directory startable, and releases its lock.
