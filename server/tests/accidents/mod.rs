@@ -4,4 +4,5 @@
 mod copies;
 mod force;
 mod refusals;
+mod restore;
 mod supervisor;

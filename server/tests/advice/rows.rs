@@ -149,6 +149,13 @@ const DIRECTORIES: &[Row] = &[
                printed command to keep the old store.",
     },
     Row {
+        words: &["was restored for a cluster of"],
+        cause: "The restore lacked this cluster's `--name` and `--initial-cluster`, so each member \
+                would serve a store of its own.",
+        next: "[Restore again](../manual/backup.md#after-the-loss-of-the-quorum) with the printed \
+               flags. To serve the store alone, start it without `--initial-cluster`.",
+    },
+    Row {
         words: &["not a data directory", "one level too deep"],
         cause: "`--data-dir` names `member/` or a part of it, or that folder was moved into \
                 another.",

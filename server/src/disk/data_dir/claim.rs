@@ -18,7 +18,7 @@ use ringbolt_io::{error_text, is_disk_full, process};
 use super::marker::{self, MARKER};
 use super::unpaired::{self, Arrival};
 use super::{DirectoryState, MEMBER, UNSTARTED, etcd, files, identify, is_unstarted};
-use super::{kept, lock, migration, reset, started, teardown, unused, wal_dir};
+use super::{kept, lock, migration, reset, restored, started, teardown, unused, wal_dir};
 use crate::config::Config;
 use crate::log;
 use crate::process::fatal::{Kind, Refusal, next_step};
@@ -42,6 +42,7 @@ pub fn check(config: &Config, found: DirectoryState) -> Result<(), Refusal> {
     if found != DirectoryState::Etcd {
         started::check(&config)?;
         reset::check(&config)?;
+        restored::check(&config)?;
     }
     wal_dir::for_each(&config, |keyspace| {
         wal_dir::check_overlap(&config, keyspace)?;

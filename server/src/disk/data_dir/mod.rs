@@ -74,6 +74,7 @@ pub mod offline;
 pub mod owner;
 pub mod pairing;
 pub mod reset;
+mod restored;
 pub mod staging;
 pub mod started;
 pub mod teardown;

@@ -9,6 +9,7 @@
 //! may have left a file out, and etcd too serves with an outdated `--initial-cluster`.
 
 use std::fs;
+use std::path::Path;
 
 use ringbolt_engine::replica::InitialMember;
 use ringbolt_engine::state::{Member, Members};
@@ -29,16 +30,10 @@ pub(super) fn check(config: &Config) -> Result<(), Refusal> {
     if !started::was_reset(&config.data_dir) {
         return Ok(());
     }
-    let bytes = fs::read(config.default_keyspace().directory.join(MEMBER_FILE)).unwrap_or_default();
-    let Some(stored) = listed_members(&bytes) else { return Ok(()) };
-    // The names of a cloned or shrunken store may excuse the whole list, but a sole member would
-    // still serve beside the cluster that the others form.
-    let listed = listed(config);
-    let wants_peers = listed.len() > 1 || config.cluster.discovery.is_some();
-    let serves_apart = wants_peers && stored.len() == 1;
-    if !serves_apart && contradicting(&config.name, &listed, &stored).is_empty() {
+    let stored = stored_members(&config.default_keyspace().directory);
+    let Some(stored) = stored.filter(|it| asks_for_other_cluster(config, it)) else {
         return Ok(());
-    }
+    };
     let cause = format!(
         "{SIGN}, and the flags ask for a new cluster, but the old store is still here, with the \
          members {}",
@@ -48,6 +43,20 @@ pub(super) fn check(config: &Config) -> Result<(), Refusal> {
     let next =
         format!("{}. Or go on serving the old store with: rm {record}", how_to_reset(config));
     Err(Kind::DataDirectory.refuse(cause, next))
+}
+
+/// The member list of the keyspace in `directory`, if it can be read.
+pub(super) fn stored_members(directory: &Path) -> Option<Members> {
+    listed_members(&fs::read(directory.join(MEMBER_FILE)).ok()?)
+}
+
+/// Whether the flags cannot describe the cluster that has the `stored` members.
+pub(super) fn asks_for_other_cluster(config: &Config, stored: &Members) -> bool {
+    // The names of a cloned or shrunken store may excuse the whole list, but a sole member would
+    // still serve beside the cluster that the others form.
+    let listed = listed(config);
+    let wants_peers = listed.len() > 1 || config.cluster.discovery.is_some();
+    (wants_peers && stored.len() == 1) || !contradicting(&config.name, &listed, stored).is_empty()
 }
 
 /// Warns of a reset that `check` has let pass. The start then creates the deleted files again.
@@ -96,7 +105,7 @@ fn listed(config: &Config) -> Vec<InitialMember> {
         .collect()
 }
 
-fn names(members: &Members) -> Vec<String> {
+pub(super) fn names(members: &Members) -> Vec<String> {
     members.iter().map(Member::label).collect()
 }
 
