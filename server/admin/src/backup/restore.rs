@@ -5,9 +5,10 @@ use std::str::FromStr;
 
 use ringbolt_engine::Revision;
 use ringbolt_engine::state::State;
+use ringbolt_server::cli::restore_revision::NewRevision;
 use ringbolt_server::cli::restore_target::RestoreTarget;
 
-use super::archive::limits::{FENCE_REVISIONS, FENCE_REVISIONS_MAX};
+use super::archive::limits::FENCE_REVISIONS_MAX;
 use super::archive::{Chains, Decryption};
 use super::choice::state_to_restore;
 use super::search::{Goal, Reached, fingerprint};
@@ -29,11 +30,11 @@ pub struct Options {
     /// printed
     #[arg(long, value_name = "POINT", group = "goal")]
     to_point: Option<Point>,
-    /// How far the revision jumps above the newest one in the backups. Give more if clients have
-    /// used an earlier restore that was not backed up here
-    #[arg(long, value_name = "N", default_value_t = FENCE_REVISIONS, conflicts_with = "to_point")]
-    #[arg(value_parser = clap::value_parser!(i64).range(2..=FENCE_REVISIONS_MAX))]
-    bump_revision: i64,
+    /// Begin exactly this far above the newest revision in the backups; 0 keeps the revision and
+    /// the history [default: above all that clients have seen]
+    #[arg(long, value_name = "N", conflicts_with = "to_point")]
+    #[arg(value_parser = clap::value_parser!(i64).range(0..=FENCE_REVISIONS_MAX))]
+    bump_revision: Option<i64>,
     #[command(flatten)]
     cluster: ClusterChoice,
     #[command(flatten)]
@@ -45,13 +46,13 @@ pub struct Options {
 }
 
 /// All that decides the result of a restore, as `--to-point` takes it. While a runner is at work,
-/// both the newest state and the bumped revision (`fence`) move, but all members of the new cluster
-/// must be restored with the same ones.
+/// both the newest state and the newest revision move, but all members of the new cluster must be
+/// restored with the same ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Point {
     index: u64,
     hash: u64,
-    fence: i64,
+    revision: NewRevision,
 }
 
 /// Runs the command.
@@ -79,32 +80,27 @@ pub fn run(options: &Options) -> Result<(), String> {
     }
     clear_alarms(&mut state);
 
-    // The new revision must exceed all that clients may have seen: the revisions of any cluster at
-    // this location, and some that were not backed up yet.
+    // Clients may have seen the revisions of any cluster at this location.
     let objects = source.catalog.chains().flat_map(Chains::objects);
-    let newest = objects.map(|object| object.end.revision).max().unwrap_or(0);
-    let fence = options.to_point.map_or(newest + options.bump_revision, |point| point.fence);
-    let point = Point { index: state.applied().0, hash: fingerprint(&state), fence };
+    let newest = Revision(objects.map(|object| object.end.revision).max().unwrap_or(0));
+    let point = options.to_point.unwrap_or_else(|| Point {
+        index: state.applied().0,
+        hash: fingerprint(&state),
+        revision: NewRevision::of(options.bump_revision, newest),
+    });
     let (revision, hash) = (state.mvcc.revision(), state.mvcc.hash_now().hash);
-    if fence <= revision.0 + 1 {
-        return Err("the fence in --to-point is too low; copy the value as it was printed".into());
-    }
-    state.fence_offline(Revision(fence), Revision(fence))?;
-    let restored = directory.finish(state)?;
+    let restored = directory.finish_at(state, point.revision)?;
+    restored.warning.iter().for_each(|warning| warn(warning));
 
     let full = &chains.objects()[route[0]].end;
     print(format!(
         "Restored revision {revision} (hashkv {hash}) from the full backup of {} and {} log \
-         segments.\nThis is the state of {}, {}.\n\
-         A fence has moved the revision ahead, so that watchers list again. If \
-         clients have already used a restore from these backups, they may have seen higher \
-         revisions: restore again with --bump-revision {}.\n\n\
+         segments.\nThis is the state of {}, {}.\n\n\
          {restored}\n\nRestore the other members of a cluster with --to-point {point}\n",
         seconds(full.time_ns),
         route.len() - 1,
         seconds(time_ns),
         age(time_ns),
-        fence.saturating_sub(newest).saturating_add(FENCE_REVISIONS)
     ))
 }
 
@@ -127,14 +123,24 @@ impl FromStr for Point {
         let parse = || {
             let [index, hash, fence] = text.split(':').collect::<Vec<_>>().try_into().ok()?;
             let hash = u64::from_str_radix(hash, 16).ok()?;
-            Some(Point { index: index.parse().ok()?, hash, fence: fence.parse().ok()? })
+            let revision = match fence.strip_suffix('+') {
+                Some(known) => NewRevision::Above(Revision(known.parse().ok()?)),
+                None if fence == "0" => NewRevision::Unchanged,
+                None => NewRevision::Exactly(Revision(fence.parse().ok()?)),
+            };
+            Some(Point { index: index.parse().ok()?, hash, revision })
         };
-        parse().ok_or("expected INDEX:HASH:FENCE, as `backup restore` prints it")
+        parse().ok_or("expected INDEX:HASH:REVISION, as `backup restore` prints it")
     }
 }
 
 impl fmt::Display for Point {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{}:{:016x}:{}", self.index, self.hash, self.fence)
+        write!(out, "{}:{:016x}:", self.index, self.hash)?;
+        match self.revision {
+            NewRevision::Above(known) => write!(out, "{known}+"),
+            NewRevision::Exactly(revision) => write!(out, "{revision}"),
+            NewRevision::Unchanged => write!(out, "0"),
+        }
     }
 }
