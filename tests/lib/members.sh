@@ -89,6 +89,17 @@ restart() { # restart N...: as kubeadm does after an upgrade, with --initial-clu
     await_ready "$@"
 }
 
+restore_cluster() { # restore_cluster COMMAND...: replaces the data of the members 1 to 3 by that restore
+    local n
+    kill_members 1 2 3
+    for n in 1 2 3; do
+        rm -r "$WORK/m$n/data"
+        "$@" --data-dir="$WORK/m$n/data" --name="m$n" --initial-cluster="$(initial_cluster 1 2 3)" \
+            >"$WORK/restore.out" 2>&1 || fail "the restore of m$n: $(cat "$WORK/restore.out")"
+    done
+    start_cluster 1 2 3
+}
+
 await_exit() { # await_exit N STATUS
     local status=0
     wait_for "$PATIENCE" "m$1 to exit" has_ended "$1"

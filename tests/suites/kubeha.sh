@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # kube-apiserver on three members. Each is made the leader and killed with -9 while objects are
 # created and watched: every object whose creation was acknowledged is listed, and was seen by one
-# uninterrupted watch. As root, tests/suites/kubeha/fallen-out.sh then fills the disk of a follower.
+# uninterrupted watch. The scripts in tests/suites/kubeha/ then restore the members under a running
+# apiserver and, as root, fill the disk of a follower.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24600}
 source tests/suites/lib.sh
@@ -28,6 +29,7 @@ done
 finish_objects 1 2 3
 stop_components
 stop_members 1 2 3
+bash tests/suites/kubeha/restored.sh
 if [ "$(id -u)" = 0 ]; then
     bash tests/suites/kubeha/fallen-out.sh
 else

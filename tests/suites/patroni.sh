@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Patroni with two PostgreSQL servers, on three members through the JSON gateway with mutual TLS and
 # a password. It elects a primary and replicates a row. When the primary's node dies, its lease
-# expires and the replica is promoted with the row. It also passes with OURS set to etcd.
+# expires and the replica is promoted with the row. Patroni then accepts the members after a restore,
+# which is the only part that fails with OURS set to etcd.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24740}
 PATIENCE=${PATIENCE:-180}
@@ -132,3 +133,14 @@ echo "node1 was killed; node2 is the primary, has the row and takes writes"
 
 # Patroni falls back to polling if its watch fails, which the failover alone would not show.
 if grep -E 'watchprefix failed|Watch request canceled|KVCache.run' "$WORK"/node?.log; then fail "Patroni's watch failed"; fi
+
+# Patroni refuses a member whose term is lower than one that it has seen under the same cluster id.
+at 1 snapshot save "$WORK/saved.db" >/dev/null 2>&1
+for n in 1 2 3; do make_leader $n 1 2 3; done
+restore_cluster "$BIN" snapshot restore "$WORK/saved.db"
+at 1 del /service/demo/members/node2 >/dev/null
+is_registered() { [ -n "$(at 1 get /service/demo/members/node2 --print-value-only)" ]; }
+wait_for "$PATIENCE" "node2 to register again" is_registered
+await_primary 2
+if grep 'Old known term' "$WORK/node2.log"; then fail "Patroni has refused a restored member"; fi
+echo "the members were restored; node2 is the primary, without a restart"
