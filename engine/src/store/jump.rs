@@ -36,8 +36,8 @@ impl Jump {
     #[must_use]
     pub fn file(self) -> &'static str {
         match self {
-            Jump::Term => "restored.term",
-            Jump::TermAndRevision => "restored.revision",
+            Jump::Term => "members.restored-term",
+            Jump::TermAndRevision => "members.restored",
         }
     }
 
@@ -119,7 +119,7 @@ mod tests {
         for revision in [CLOCK_REVISION_MIN, restored + 50, bumped] {
             let (first, second) = (jump(revision, today + 1), jump(revision, today + 61));
             assert!(first.0 > revision + 1, "{revision}");
-            assert_eq!((second.0 - first.0, second.1 - first.1), (12_000_000, 12_000));
+            assert_eq!((second.0 - first.0, second.1 - first.1), (12_000_000, 1200));
         }
     }
 

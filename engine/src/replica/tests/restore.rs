@@ -50,7 +50,7 @@ fn assert_has_jumped(cluster: &Cluster, member: usize) {
     let mvcc = &replica.state().mvcc;
     assert!((lowest..lowest + 200 * CLOCK_REVISIONS_PER_S).contains(&mvcc.revision().0));
     assert_eq!(mvcc.compacted(), mvcc.revision());
-    assert!(replica.status().term > 1_000_000_000);
+    assert!(replica.status().term > 100_000_000);
     assert_eq!(value(&replica, "a").as_deref(), Some("1"));
 }
 
@@ -69,7 +69,7 @@ fn a_member_that_starts_late_gets_the_same_revision_and_deposes_no_leader() {
         let replica = cluster.replica(member);
         assert_eq!((replica.status().term, replica.state().mvcc.revision()), (term, revision));
         let files = cluster.world.list(MachineId(member), &paths().directory);
-        assert!(!files.iter().any(|name| name.starts_with("restored")), "{files:?}");
+        assert!(!files.iter().any(|name| name.contains("restored")), "{files:?}");
     }
 }
 

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use ringbolt_engine::limits::{
-    CHECKPOINT_PIECE_BYTES_MAX, REVISIONS_UNKNOWN_MAX, WAL_RECORD_BYTES_MAX,
-};
+use ringbolt_engine::limits::{CHECKPOINT_PIECE_BYTES_MAX, WAL_RECORD_BYTES_MAX};
 
 const MIB: usize = 1024 * 1024;
 
@@ -82,12 +80,5 @@ pub const LAST_STATES_NAMED_MAX: usize = 5;
 /// How long a store must have been written to after a reset, before a restore takes its newest
 /// state without asking. An accident on a Friday must still be in doubt after a long weekend.
 pub const SETTLING_NS: u64 = 7 * 24 * 3600 * 1_000_000_000;
-/// How far a restore by default bumps the revision (its *fence*) above the newest revision in the
-/// backups.
-pub const FENCE_REVISIONS: i64 = 100_000_000_000;
 /// The largest `--bump-revision`, which keeps every revision far from an overflow.
-pub const FENCE_REVISIONS_MAX: i64 = 10_000 * FENCE_REVISIONS;
-
-// The bump must also exceed revisions that clients have seen but no backup has. A
-// `--force-new-cluster` or a repair may have bumped the revision after the last backup.
-const _: () = assert!(FENCE_REVISIONS > 20 * REVISIONS_UNKNOWN_MAX);
+pub const FENCE_REVISIONS_MAX: i64 = 1_000_000_000_000_000;

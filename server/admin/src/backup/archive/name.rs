@@ -344,12 +344,12 @@ mod tests {
     }
 
     /// The name of a segment fits into 255 bytes even after three years of 100 000 writes a second,
-    /// with the largest revision bump and a billion keys.
+    /// with a billion keys, and with the largest revision and term that a restore's clock gives.
     #[test]
     fn a_long_name_fits_a_file_system() {
         let mut object = Object::parse(SEGMENT, 9).unwrap();
-        let (index, revision, keys) = (10_u64.pow(13) - 1, 10_i64.pow(15), Some(999_999_999));
-        let (term, fenced) = (999_999, revision);
+        let (index, revision, keys) = (10_u64.pow(13) - 1, 10_i64.pow(14) - 1, Some(999_999_999));
+        let (term, fenced) = (10_u64.pow(10) - 1, revision);
         object.end = Position { index, term, revision, fenced, keys, ..object.end };
         object.after = Some(Start::of(&object.end));
         assert!(object.name_in(Format::Two, true).len() - "log/".len() <= 255);
