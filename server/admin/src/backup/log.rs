@@ -6,7 +6,7 @@
 use std::fmt::Write;
 use std::ops::ControlFlow;
 
-use ringbolt_connect::quantity::age_or_time;
+use ringbolt_connect::quantity::time;
 use ringbolt_engine::Revision;
 use ringbolt_engine::auth::Principal;
 use ringbolt_engine::mvcc::{EventRef, Kind};
@@ -32,10 +32,10 @@ pub struct Options {
     #[arg(long, value_name = "PREFIX")]
     prefix: Vec<std::ffi::OsString>,
     /// Only the changes from this time on, such as 2027-01-15T08:00:00Z, or 30m for that long ago
-    #[arg(long, value_name = "TIME", value_parser = age_or_time)]
+    #[arg(long, value_name = "TIME", value_parser = time)]
     since: Option<u64>,
     /// Only the changes up to this time [default: the end of the backups]
-    #[arg(long, value_name = "TIME", value_parser = age_or_time)]
+    #[arg(long, value_name = "TIME", value_parser = time)]
     until: Option<u64>,
     /// Print each change as one line of JSON
     #[arg(long)]

@@ -8,4 +8,4 @@ mod tests;
 mod time;
 
 pub use duration::{duration, duration_or_seconds, duration_text, positive};
-pub use time::{time, time as age_or_time};
+pub use time::time;
