@@ -127,6 +127,14 @@ check_backup_and_restore() {
     expect_value 4 tools saved
     [ "$(pod_etcdctl put tools restored)" = OK ] || fail "the restored store takes no write"
     stop_members 4
+    # The manual's restore under kubeadm, which works in a folder of the pod's data directory.
+    inside ringbolt snapshot restore $snapshot --data-dir=/var/lib/restored/new --name=m4 --initial-cluster="m4=$peer" \
+        >"$WORK/output" 2>&1 || fail "ringbolt snapshot restore: $(cat "$WORK/output")"
+    mv -T --backup=numbered "$ROOTFS"/var/lib/restored/{new/member,member}
+    rmdir "$ROOTFS/var/lib/restored/new"
+    start_pod --data-dir=/var/lib/restored
+    expect_value 4 tools saved
+    stop_members 4
 }
 
 check_cluster() { # the names exist only inside

@@ -133,7 +133,8 @@ mixed() { # a cluster that was restored from format 1 goes on at the same locati
     begin
     cp -r "${FIXTURES[0]}" "$STORE"
     # The fixture's cluster id is derived from this URL.
-    succeeds admin restore --data-dir="$WORK/m1/data" --name=m1 --initial-cluster=m1=http://127.0.0.1:27103
+    succeeds admin restore --data-dir="$WORK/m1/data" --name=m1 --initial-cluster=m1=http://127.0.0.1:27103 \
+        --bump-revision=$FENCE
     restart 1
     for _ in 1 2; do
         ETCDCTL_USER=root:secret at 1 del /app/a >/dev/null
@@ -170,7 +171,7 @@ record() { # writes the fixture; only for a new format, under a new name
 }
 
 cluster() { # leases and users that only the log has reach three members, though the backups go on
-    local n point time
+    local n point time fenced
     begin
     start_cluster 1
     at 1 put /app/early 1 >/dev/null
@@ -197,7 +198,8 @@ cluster() { # leases and users that only the log has reach three members, though
     for n in 3 4; do succeeds restore $n "2 3 4" --to-point="$point"; done
     start_cluster 2 3 4
     for n in 2 3 4; do everything $n | diff -a "$WORK/expected" - || fail "m$n differs"; done
-    [ "$(revision_of 2)" = $((4 + FENCE)) ] || fail "there is no fence"
+    fenced=$(revision_of 2)
+    ((fenced > 10 * FENCE && fenced < 1000 * FENCE)) || fail "revision $fenced is not the clock's"
     ETCDCTL_USER=reader:word expect_value 3 /app/leased yes
     ETCDCTL_USER=reader:word refuses 'permission denied' at 3 put /app/leased no
     timeout "$PATIENCE" "$ETCDCTL" --endpoints="$(client_url 2)" watch /app/ --prefix --rev=6 >"$OUT" 2>&1 || true
@@ -211,10 +213,10 @@ cluster() { # leases and users that only the log has reach three members, though
     kill_members 2 3 4
     restore_is_refused "^ *$point .* --cluster-id $point --to-time "
     succeeds restore 4 4 --cluster-id="$point"
-    has_said "^revision +$((5 + 2 * FENCE))$"
+    has_said "^revision +$((fenced + 3))$"
     rm -rf "$WORK/m4"
     succeeds restore 4 4 --cluster-id="$point" --bump-revision=$((3 * FENCE))
-    has_said "^revision +$((5 + 4 * FENCE))$"
+    has_said "^revision +$((fenced + 1 + 3 * FENCE))$"
     succeeds admin verify --all
 }
 

@@ -101,7 +101,7 @@ check_copy() { # check_copy NAME HOW PROGRAM: a server converts what etcdutl has
     local name=$1-$2 peer=http://127.0.0.1:$((CLIENT_PORT + 1)) stored
     mkdir "$WORK/$name"
     "$3" snapshot restore "$WORK/$1.db" --data-dir="$WORK/$name/data" --name="$name" --initial-cluster="$name=$peer" \
-        --initial-advertise-peer-urls="$peer" >"$WORK/output" 2>&1 || fail "$name: $(tail "$WORK/output")"
+        --initial-advertise-peer-urls="$peer" --bump-revision=0 >"$WORK/output" 2>&1 || fail "$name: $(tail "$WORK/output")"
     start_server "$name"
     stored=$(total stored_bytes "$SOCKET")
     stop_server

@@ -83,7 +83,7 @@ save() { at "$1" snapshot save "$2" >"$WORK/out" 2>&1 || fail "snapshot save: $(
 restore_member() { # restore_member N FILE [flags]: for a cluster of N alone, or of $MEMBERS
     local tool=$BIN
     [ "$1" != 4 ] || tool=$ETCDUTL
-    "$tool" snapshot restore "$2" --data-dir "$WORK/m$1/data" --name "m$1" \
+    "$tool" snapshot restore "$2" --data-dir "$WORK/m$1/data" --name "m$1" --bump-revision=0 \
         --initial-cluster "${MEMBERS:-$(initial_cluster "$1")}" \
         --initial-advertise-peer-urls "$(peer_url "$1")" "${@:3}" >"$WORK/out" 2>&1 ||
         fail "restoring $2: $(tail -n 3 "$WORK/out")"
@@ -103,7 +103,7 @@ expect_status() { # expect_status FILE: the output of etcdutl, in each format
 reported() { sed -n "s/^$1  *//p" "$WORK/out"; } # reported NAME: that row of the last restore
 
 restores() { # restores TITLE FILE [flags]: gives the store whose hash is $HASH
-    "$BIN" snapshot restore --data-dir "$TARGET" "${@:2}" >"$WORK/out" 2>&1 ||
+    "$BIN" snapshot restore --data-dir "$TARGET" --bump-revision=0 "${@:2}" >"$WORK/out" 2>&1 ||
         fail "$1: $(cat "$WORK/out")"
     [ "$(reported hashkv)" = "$HASH" ] || fail "$1: the hash is not $HASH: $(cat "$WORK/out")"
     [ "$(ls -A "$TARGET")" = member ] || fail "$1 left $(ls -A "$TARGET")"
@@ -250,7 +250,7 @@ good_input() {
     done
     restores "etcdutl's other flags" "$SNAPSHOT" --initial-memory-map-size=1000000 -w json \
         --timeout 1m --skip-hash-check=false --mark-compacted=false --bump-revision=0
-    [ "$(grep -c '^Warning' "$WORK/out")" = 1 ] || fail "not one warning: $(cat "$WORK/out")"
+    [ "$(grep -c '^Warning' "$WORK/out")" = 2 ] || fail "not the warnings about the map and the bump: $(cat "$WORK/out")"
     local bare=$WORK/stopped/member/snap/db
     expect_status "$bare"
     refused "a bare database" "add --skip-hash-check" "$bare"
@@ -360,7 +360,7 @@ killed() {
         input=$SNAPSHOT
         [ "$moment" != keyspaces ] || input=$WORK/fifo
         "$BIN" snapshot restore "$input" --data-dir "$WORK/m1/data" --name m1 \
-            --initial-cluster "$(initial_cluster 1)" >/dev/null &
+            --initial-cluster "$(initial_cluster 1)" --bump-revision=0 >/dev/null 2>&1 &
         pid=$!
         until has_file "$moment" >/dev/null || ! kill -0 $pid 2>/dev/null; do :; done
         kill -9 $pid 2>/dev/null || true

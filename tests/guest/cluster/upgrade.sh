@@ -77,8 +77,7 @@ restore_by_the_manual() {
     ! run_block kubernetes.md 'Restore a snapshot' 2 || fail "the manual restores a missing snapshot"
     same "the folders of members" /var/lib/etcd/member "$(compgen -G '/var/lib/etcd/member*/keyspaces' | xargs dirname)"
     EDIT=$edit run_block kubernetes.md 'Restore a snapshot' 2
-    await has_converted
-    expect_notes moved on-etcd upgraded rolled-back before-snapshot
     await etcdctl get none -w json
-    jq -e '.header.revision > 100000000000' /run/awaited
+    jq -e '.header.revision > 1000000000000' /run/awaited
+    expect_notes moved on-etcd upgraded rolled-back before-snapshot
 }

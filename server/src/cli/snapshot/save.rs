@@ -114,7 +114,7 @@ async fn newest_state(io: Io, paths: StorePaths) -> Result<State, String> {
         warn("this is one member of a cluster; the others may have later writes");
     }
     if may_have_lost {
-        warn("the store may have lost its last writes; restore it with --bump-revision");
+        warn("the store may have lost its last writes");
     }
     Ok(state)
 }
@@ -125,7 +125,7 @@ async fn surviving_state(io: Io, paths: StorePaths) -> Result<State, String> {
     let (loss, state) = read.map_err(|error| error.to_string())?;
     if let Some(damage) = &loss.damage {
         warn(format_args!("{}\n{}", report::damage(damage), report::loss(&loss)));
-        warn("the store has lost its last writes; restore it with --bump-revision");
+        warn("the store has lost its last writes");
     }
     Ok(state)
 }

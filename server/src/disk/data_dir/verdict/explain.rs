@@ -46,9 +46,7 @@ impl Pair {
             ),
             _ => return None,
         };
-        Some(format!(
-            "{cause}, restore into another directory with --bump-revision, and check the keys"
-        ))
+        Some(format!("{cause}, restore into another directory, and check the keys"))
     }
 
     /// The refusal of a keyspace for which no WAL directory is named.
