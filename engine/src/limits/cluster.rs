@@ -131,9 +131,9 @@ pub const CLOCK_REVISION_MAX: i64 = 90 * CLOCK_REVISION_MIN;
 /// The least jump of a restored store that is ahead of the clock. It leaves room for the fences
 /// that came after the backup.
 pub const CLOCK_REVISION_STEP: i64 = 100_000_000_000;
-/// The term of a restored store is its revision divided by this. That allows for 20 elections a
+/// The term of a restored store is its revision divided by this. That allows for 200 elections a
 /// second, and keeps the term short enough for the names of backups.
-pub const CLOCK_REVISIONS_PER_TERM: i64 = 10_000;
+pub const CLOCK_REVISIONS_PER_TERM: i64 = 1000;
 const _: () = assert!(CLOCK_REVISION_STEP > 20 * REVISIONS_UNKNOWN_MAX);
 /// How often a start or a membership change that waits for the other keyspaces checks on them.
 pub const KEYSPACE_POLL_INTERVAL: Duration = Duration::from_millis(5);

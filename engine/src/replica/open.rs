@@ -111,7 +111,11 @@ impl Replica {
         }
         if let Some(record) = checkpoint {
             if !replica.state.borrow().is_established() {
-                replica.cluster.jump.set(Jump::load(&replica.io, &replica.config.directory).await);
+                replica
+                    .cluster
+                    .jump
+                    .0
+                    .set(Jump::load(&replica.io, &replica.config.directory).await);
             }
             replica.checkpointer.set_loaded(&wal, &record).await;
             // The previous run may have crashed before it released the covered segments.
@@ -286,7 +290,7 @@ impl Replica {
                 // it had lost. If this fails, the next turn stops the member.
                 let _ = wal.record_fence().await;
             }
-            if let Some(jump) = self.cluster.jump.take() {
+            if let Some(jump) = self.cluster.jump.0.take() {
                 jump.forget(&self.io, &self.config.directory).await;
             }
             self.lifecycle.end_recovery();
@@ -346,7 +350,8 @@ impl Replica {
             let own = Member::new(self.identity.member_id, self.config.peer_urls.clone());
             self.propose_at_open(Command::first_member(own)).await?;
         }
-        if self.skip_terms() {
+        let (jump, now) = (&self.cluster.jump, self.io.wall());
+        if jump.skip_terms(&mut self.core.borrow_mut().node, &self.state.borrow(), now) {
             self.propose_at_open(Command::Nothing).await?;
         }
         while let Some(command) = self.next_setting().or_else(|| self.attributes_to_publish()) {

@@ -6,7 +6,7 @@
 //!
 //! The members are restored at different times, and must get equal data. A restore therefore reads
 //! no clock. It leaves marker files, and the first leader makes the jump before any member serves a
-//! client (`replica/cluster/duties.rs`).
+//! client (`replica/cluster/jump.rs`).
 
 use std::path::Path;
 
@@ -119,7 +119,7 @@ mod tests {
         for revision in [CLOCK_REVISION_MIN, restored + 50, bumped] {
             let (first, second) = (jump(revision, today + 1), jump(revision, today + 61));
             assert!(first.0 > revision + 1, "{revision}");
-            assert_eq!((second.0 - first.0, second.1 - first.1), (12_000_000, 1200));
+            assert_eq!((second.0 - first.0, second.1 - first.1), (12_000_000, 12_000));
         }
     }
 

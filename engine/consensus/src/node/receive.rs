@@ -1,11 +1,11 @@
 //! Messages from peers: the checks that keep raft-rs from panicking (CN8), and the amnesia rule
 //! (CN7).
 
-use raft::StateRole;
 use raft::eraftpb::Snapshot;
+use raft::{Raft, StateRole};
 
 use super::Node;
-use crate::log::to_conf_state;
+use crate::log::{RaftLog, to_conf_state};
 use crate::message::{Message, MessageKind};
 use crate::read_index::own_number;
 use crate::recovery::Permit;
@@ -103,19 +103,15 @@ impl Node {
                 self.needs_fence |= self.raw.raft.state == StateRole::Candidate;
                 self.fence.is_some()
             }
-            MessageKind::TimeoutNow if !self.is_settled() || self.has_unapplied_change() => {
+            MessageKind::TimeoutNow
+                if !self.is_settled() || has_unapplied_change(&self.raw.raft) =>
+            {
                 self.timeout_now = Some(message.clone());
                 false
             }
             MessageKind::TimeoutNow => self.prepare_campaign(),
             _ => true,
         }
-    }
-
-    fn has_unapplied_change(&self) -> bool {
-        let (log, store) = (&self.raw.raft.raft_log, self.raw.store());
-        let mut unapplied = (log.applied + 1..=log.committed).filter_map(|index| store.get(index));
-        unapplied.any(|entry| entry.kind == crate::EntryKind::Membership)
     }
 
     /// Whether the leader has another entry at an index that is committed here. That happens only
@@ -148,4 +144,10 @@ impl Node {
             progress.next_idx = progress.next_idx.max(progress.matched + 1);
         }
     }
+}
+
+fn has_unapplied_change(raft: &Raft<RaftLog>) -> bool {
+    let (log, store) = (&raft.raft_log, raft.store());
+    let mut unapplied = (log.applied + 1..=log.committed).filter_map(|index| store.get(index));
+    unapplied.any(|entry| entry.kind == crate::EntryKind::Membership)
 }

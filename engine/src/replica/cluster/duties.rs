@@ -12,7 +12,6 @@ use crate::replica::open::major_minor;
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, wait_for_result};
 use crate::state::{Command, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, Member, MemberChange, Origin};
-use crate::store::Jump;
 use crate::types::Term;
 
 /// Every release that can have peers has at least this format level.
@@ -37,29 +36,12 @@ impl Replica {
         if !self.cluster.record.log_format().may_log_settings() {
             return self.next_mixed_duty();
         }
-        if self.skip_terms() {
+        let (jump, now) = (&self.cluster.jump, self.io.wall());
+        if jump.skip_terms(&mut self.core.borrow_mut().node, &self.state.borrow(), now) {
+            self.signals.turn.notify();
             return None;
         }
         self.next_setting().or_else(|| self.next_member_change().map(Command::MemberChange))
-    }
-
-    /// The jump that a restore has asked for, as long as no member can have served a client.
-    fn due_jump(&self) -> Option<Jump> {
-        self.cluster.jump.get().filter(|_| !self.state.borrow().is_established())
-    }
-
-    /// Lets the first leader of a restored store stand again in the term of its clock. Returns
-    /// whether it does. Only the leader skips, because a member that started late with a later term
-    /// of its own would depose it.
-    pub(in crate::replica) fn skip_terms(&self) -> bool {
-        let Some(jump) = self.due_jump() else { return false };
-        let (mut core, revision) = (self.core.borrow_mut(), self.state.borrow().mvcc.revision());
-        let Some(term) = jump.next_term(Term(core.node.term()), revision, self.io.wall()) else {
-            return false;
-        };
-        core.node.skip_to_term(term.0);
-        self.signals.turn.notify();
-        true
     }
 
     /// The next command that brings the replicated settings up to date.
@@ -73,10 +55,8 @@ impl Replica {
         {
             return Some(Command::MemberList(members.clone()));
         }
-        let (term, revision) = (Term(self.term()), state.mvcc.revision());
-        if let Some(revision) = self.due_jump().and_then(|jump| jump.fence(term, revision)) {
-            tracing::info!(%revision, "this store was restored: revisions jump");
-            return Some(Command::Fence { revision, compacted: revision });
+        if let Some(fence) = self.cluster.jump.fence(&state, Term(self.term())) {
+            return Some(fence);
         }
         let level_of = |id| self.cluster.peer_status(id, |status| status.format_level);
         // Guess the level of a peer without a status. A member that has never started does not hold

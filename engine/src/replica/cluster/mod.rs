@@ -12,6 +12,7 @@
 //! | `fallout` | whether a follower is stuck behind its leader | this file |
 //! | `clocks` | whether a peer's wall clock has drifted | this file |
 //! | `commit` | when an idle member stores its commit index | `inbox` |
+//! | `jump` | when a restored store's term and revision move ahead | `duties` |
 //! | `hashes` | which member is corrupt | `inbox` |
 //! | `keyspaces`, `follow` | how all keyspaces keep the same members | `notes` |
 //!
@@ -44,6 +45,7 @@ mod health;
 mod histories;
 mod inbox;
 mod intake;
+mod jump;
 mod keyspaces;
 mod latency;
 mod leadership;
@@ -70,7 +72,6 @@ use crate::limits::PEER_STATUS_INTERVAL;
 use crate::peer::frame::Status;
 use crate::peer::{Network, PeerStatus};
 use crate::state::State;
-use crate::store::Jump;
 use crate::store::member_record::MemberRecord;
 use crate::types::MemberId;
 
@@ -110,8 +111,7 @@ pub(super) struct Cluster {
     pub(super) members_changed: Cell<bool>,
     pub(super) counters: RefCell<Counters>,
     pub(super) duty_due: Notify,
-    /// What a restore has asked the first leader to raise, until this member is ready.
-    pub(super) jump: Cell<Option<Jump>>,
+    pub(super) jump: jump::PendingJump,
     pub(super) failover: leadership::Failover,
     /// The ticks since this member last knew a leader.
     leaderless_ticks: Cell<u32>,
@@ -171,7 +171,7 @@ impl Cluster {
             members_changed: Cell::new(false),
             counters: RefCell::default(),
             duty_due: Notify::default(),
-            jump: Cell::new(None),
+            jump: jump::PendingJump::default(),
             failover: leadership::Failover::default(),
             leaderless_ticks: Cell::new(0),
         }

@@ -50,7 +50,7 @@ fn assert_has_jumped(cluster: &Cluster, member: usize) {
     let mvcc = &replica.state().mvcc;
     assert!((lowest..lowest + 200 * CLOCK_REVISIONS_PER_S).contains(&mvcc.revision().0));
     assert_eq!(mvcc.compacted(), mvcc.revision());
-    assert!(replica.status().term > 100_000_000);
+    assert!(replica.status().term > 1_000_000_000);
     assert_eq!(value(&replica, "a").as_deref(), Some("1"));
 }
 

@@ -343,16 +343,20 @@ mod tests {
         }
     }
 
-    /// The name of a segment fits into 255 bytes even after three years of 100 000 writes a second,
-    /// with a billion keys, and with the largest revision and term that a restore's clock gives.
+    /// The name of a segment with a billion keys fits into 255 bytes after three years of 100 000
+    /// writes a second with the largest revision bump, and after three years of 10 000 writes a
+    /// second with the largest revision and term that a restore's clock gives.
     #[test]
     fn a_long_name_fits_a_file_system() {
-        let mut object = Object::parse(SEGMENT, 9).unwrap();
-        let (index, revision, keys) = (10_u64.pow(13) - 1, 10_i64.pow(14) - 1, Some(999_999_999));
-        let (term, fenced) = (10_u64.pow(10) - 1, revision);
-        object.end = Position { index, term, revision, fenced, keys, ..object.end };
-        object.after = Some(Start::of(&object.end));
-        assert!(object.name_in(Format::Two, true).len() - "log/".len() <= 255);
+        let digits = |count| 10_u64.pow(count) - 1;
+        for counters in [[13, 16, 6], [12, 14, 11]] {
+            let [index, revision, term] = counters.map(digits);
+            let (revision, keys) = (revision.cast_signed(), Some(digits(9)));
+            let mut object = Object::parse(SEGMENT, 9).unwrap();
+            object.end = Position { index, term, revision, fenced: revision, keys, ..object.end };
+            object.after = Some(Start::of(&object.end));
+            assert!(object.name_in(Format::Two, true).len() - "log/".len() <= 255);
+        }
     }
 
     #[test]
