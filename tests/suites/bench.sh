@@ -209,7 +209,9 @@ check_guard() { # check_guard RESOURCE MOUNTS [FLAG...]: a run spares a server t
     printf '#!/bin/sh\nexec unshare -rm sh -ec '\''%s; exec "$@"'\'' - "%s" "$@"\n' "$mounts" "$OUR_SERVER" >"$WORK/confined"
     chmod +x "$WORK/confined"
     BIN=$WORK/confined start_server "small-$resource-$#" "$@"
-    bench 1 --endpoints "$ENDPOINT" put --val-size=100KB --clients=8 --duration=200s
+    # More bytes than the first credit covers are in flight at once, but they fit the server.
+    bench 0 --endpoints "$ENDPOINT" put --val-size=100KB --clients=120 --total=120
+    bench 1 --endpoints "$ENDPOINT" "${FILLER[@]}" --duration=200s
     says "stopped before it fills the $resource"
     holds '.requests > 100 and .errors_by_status == {}'
     ctl put other key >/dev/null || fail "the run has filled the server's $resource"
@@ -220,7 +222,9 @@ check_guards() {
     unshare -rm true 2>/dev/null || { not_checked "a small memory and disk, which need namespaces"; return; }
     local memory="mount --bind $WORK/meminfo /proc/meminfo"
     echo 'MemTotal: 131072 kB' >"$WORK/meminfo"
+    local FILLER=(txn-put --txn-ops=128 --key-space-size=100000000 --clients=1000 --conns=4)
     check_guard memory "$memory"
+    FILLER=(put --val-size=100KB --clients=8)
     # With this flag, the endpoint serves no /metrics.
     check_guard memory "$memory" --listen-client-http-urls="http://127.0.0.1:$((CLIENT_PORT + 2))"
     mkdir "$WORK/disk"

@@ -41,6 +41,8 @@ pub struct Pool<T> {
     /// One for each of the target's endpoints.
     loads: Vec<Load>,
     meter: guard::Meter,
+    /// The calls, with their connections, that the guard holds back until all others are answered.
+    held: VecDeque<(usize, &'static str, Vec<u8>, T)>,
     token: Token,
     is_renewing_token: bool,
     /// When a connection last received bytes, even of an incomplete response.
@@ -172,6 +174,7 @@ impl<T: Copy> Pool<T> {
             links,
             dirty: Vec::new(),
             meter: guard::Meter::default(),
+            held: VecDeque::new(),
             token: Token::default(),
             is_renewing_token: false,
             last_input: Instant::now(),
@@ -210,35 +213,56 @@ impl<T: Copy> Pool<T> {
     }
 
     /// Returns false if another call would only add to what waits in the client, or if the guard
-    /// has stopped the run.
+    /// has paused or stopped the run.
     pub fn has_room(&self, connection: usize) -> bool {
         let link = &self.links[connection];
         link.pending.len() < link.connection.streams_max()
             && link.connection.unsent_bytes() <= UNSENT_BYTES_MAX / self.links.len()
+            && self.held.is_empty()
             && !guard::has_stopped()
     }
 
     /// Queues a unary call, which the next [`Pool::poll`] sends. The caller limits their number.
     /// A RangeStream has a reply for each chunk, and then an empty one or an error.
     pub fn call(&mut self, connection: usize, path: &'static str, message: &[u8], tag: T) {
-        let is_withheld = self.meter.charge(path, message.len(), self.calls()).is_err();
-        let endpoint = connection % self.loads.len();
-        let (link, load) = (&mut self.links[connection], &mut self.loads[endpoint]);
+        let (sent, endpoint) = (self.calls() - self.held.len(), connection % self.loads.len());
+        let load = &mut self.loads[endpoint];
         if load.calls == 0 {
             load.progress = Instant::now();
         }
         load.calls += 1;
-        link.calls += 1;
-        // The guard has refused this call. It still counts as unanswered, so the caller waits
+        self.links[connection].calls += 1;
+        // A call that the guard refuses stays held. It counts as unanswered, so the caller waits
         // for it and then finds that the run has stopped.
-        if is_withheld {
-            return;
+        if self.held.is_empty() && self.meter.charge(path, message, sent).unwrap_or(false) {
+            self.submit(connection, path, message, tag);
+        } else {
+            self.held.push_back((connection, path, message.to_vec(), tag));
         }
+    }
+
+    fn submit(&mut self, connection: usize, path: &'static str, message: &[u8], tag: T) {
+        let link = &mut self.links[connection];
         if link.pending.len() >= link.connection.streams_max() {
             return link.queued.push_back((path, message.to_vec(), tag));
         }
         link.call(path, message, tag, &mut self.scratch);
         self.mark_dirty(connection);
+    }
+
+    /// Sends as many of the held calls as the guard admits.
+    fn release(&mut self) {
+        let (meter, mut admitted) = (&mut self.meter, Vec::new());
+        while let Some(call) = self.held.pop_front_if(|(_, path, message, _)| {
+            meter.charge(path, message, admitted.len()).unwrap_or(false)
+        }) {
+            admitted.push(call);
+        }
+        // The wait for the guard is no stall of a server.
+        self.loads.iter_mut().for_each(|load| load.progress = Instant::now());
+        for (connection, path, message, tag) in admitted {
+            self.submit(connection, path, &message, tag);
+        }
     }
 
     /// Opens a stream in both directions. Each message from the server becomes a reply.
@@ -285,6 +309,9 @@ impl<T: Copy> Pool<T> {
         if self.token.is_due() && self.has_room(0) {
             self.renew_token(0);
         }
+        if !self.held.is_empty() && self.held.len() == self.calls() && !guard::has_stopped() {
+            self.release();
+        }
         while let Some(index) = self.dirty.pop() {
             self.flush(index).map_err(|error| self.lost(index, &error))?;
         }
@@ -314,7 +341,7 @@ impl<T: Copy> Pool<T> {
 
     /// Forgets the unanswered unary calls, and returns their tags. Streams stay open.
     pub fn abandon(&mut self) -> Vec<T> {
-        let mut tags = Vec::new();
+        let mut tags = Vec::from_iter(self.held.drain(..).map(|(.., tag)| tag));
         for link in &mut self.links {
             tags.extend(link.queued.drain(..).map(|(_, _, tag)| tag));
             let is_call = |_: &u32, pending: &mut Pending<T>| matches!(pending, Pending::Call(_));

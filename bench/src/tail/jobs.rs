@@ -6,6 +6,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
+use prost::Message;
 use ringbolt_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, HashKvRequest,
     HashKvResponse, PutResponse, RangeRequest,
@@ -190,7 +191,7 @@ fn marker(store: &Store) -> String {
 /// Writes the [`marker`] key, and returns the revision of that write.
 fn write_marker(store: &Store, connection: &mut Connection) -> io::Result<i64> {
     let request = put(marker(store), &random(WATCHED_BYTES));
-    guard::Meter::default().charge(method::PUT, request.key.len() + WATCHED_BYTES, 0)?;
+    guard::Meter::default().charge(method::PUT, &request.encode_to_vec(), 0)?;
     let response: PutResponse = connection.request(method::PUT, &request)?;
     Ok(response.header.map_or(0, |header| header.revision))
 }

@@ -3,7 +3,8 @@
 //! What a server reports lags behind the writes. So each write is charged the most that it may
 //! store, against a *credit*: the room as of the last reading, which a thread renews. A burst
 //! therefore cannot overrun a limit between two readings, and a sender waits for a reading only if
-//! it could use up the credit within two intervals.
+//! it could use up the credit within two intervals. It first lets its calls be answered, because
+//! no reading includes them before that.
 //!
 //! `quota` reads the room in the store's quota, and `fullness` that in a member's memory and on its
 //! disk.
@@ -16,6 +17,8 @@ use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, Once, OnceLock, PoisonError, Weak};
 use std::time::Instant;
+
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 use crate::client::{Target, method};
 use crate::limits::{FULLNESS_AGE_MAX, GUARD_POLL_INTERVAL};
@@ -182,53 +185,83 @@ pub(super) fn check() -> io::Result<()> {
 }
 
 impl Meter {
-    /// Charges a call that is sent while `calls` others are unanswered. Stops the run if one more
-    /// such call would not fit, and fails if even this one does not.
-    pub fn charge(&mut self, path: &str, message_bytes: usize, calls: usize) -> io::Result<()> {
-        let Some(guard) = current() else { return Ok(()) };
-        let size = message_bytes as i64 + RECORD_BYTES;
+    /// Charges a call that is sent while `calls` others are unanswered. Returns false, and charges
+    /// nothing, if it has to wait for their answers. Stops the run if one more such call would not
+    /// fit, and fails if even this one does not.
+    pub fn charge(&mut self, path: &str, message: &[u8], calls: usize) -> io::Result<bool> {
+        let Some(guard) = current() else { return Ok(true) };
+        let records = if path == method::TXN { count_operations(message) } else { 1 };
+        let size = message.len() as i64 + records * RECORD_BYTES;
         let bytes = match path {
             method::LEASE_GRANT => LEASE_BYTES,
             method::PUT => (OVERHEAD_FACTOR * size).min(size + PAGE_BYTES),
             method::TXN => OVERHEAD_FACTOR * size,
-            _ => return Ok(()),
+            _ => return Ok(true),
         };
         check()?;
+        let after_next = guard.charged_bytes.load(Relaxed) + 2 * bytes;
+        if calls > 0 && guard.limits.iter().any(|it| guard.must_pause(it, after_next, size)) {
+            return Ok(false);
+        }
         let mean_bytes = self.pending_bytes / self.pending_calls.max(1);
         self.pending_bytes = self.pending_bytes.min(mean_bytes * calls as i64) + bytes;
         self.pending_calls = calls as i64 + 1;
         let charged = guard.charged_bytes.fetch_add(bytes, Relaxed) + bytes;
         guard.answered_bytes.store(charged - self.pending_bytes, Relaxed);
         let admits = |limit| guard.admits(limit, charged, size, bytes);
-        if guard.limits.iter().all(admits) { Ok(()) } else { check() }
+        if guard.limits.iter().all(admits) { Ok(true) } else { check().map(|()| true) }
     }
+}
+
+/// The number of operations in the longer branch of an encoded transaction, and at least 1.
+fn count_operations(mut message: &[u8]) -> i64 {
+    let (mut success, mut failure) = (0, 0);
+    while let Ok((field, kind)) = decode_key(&mut message)
+        && skip_field(kind, field, &mut message, DecodeContext::default()).is_ok()
+    {
+        success += i64::from(field == 2);
+        failure += i64::from(field == 3);
+    }
+    success.max(failure).max(1)
 }
 
 impl Guard {
     /// Whether a write of `size` fits, which has cost `cost` and brought the charges to `charged`.
     fn admits(&self, limit: &Limit, charged: i64, size: i64, cost: i64) -> bool {
-        static WARNING: Once = Once::new();
-        let is_full = |it: Reading| self.free_bytes(it.room, FILL_SHARE_MAX) < 0.0;
-        let fits = |Reading { room, settled_bytes, .. }, more: i64| {
-            let copied = if room.resource == Resource::Quota { COPIED_VALUES * size } else { 0 };
-            (charged + copied + more - settled_bytes) as f64
-                <= self.free_bytes(room, CREDIT_SHARE_MAX)
-        };
-        let mut reading = limit.reading();
-        if !is_full(reading) && !fits(reading, cost) {
-            WARNING.call_once(|| {
-                let name = reading.room.resource.name();
-                eprintln!(
-                    "warning: the run pauses to stay within the {name}, which distorts its results"
-                );
-            });
+        if self.must_pause(limit, charged + cost, size) {
             self.renew(limit);
-            reading = limit.reading();
         }
-        if is_full(reading) || !fits(reading, cost) {
+        let reading = limit.reading();
+        if self.is_full(reading) || !self.fits(reading, charged + cost, size) {
             self.stopped_by.get_or_init(|| reading.room.resource);
         }
-        fits(reading, 0)
+        self.fits(reading, charged, size)
+    }
+
+    /// Whether the credit lacks the room for `charged`, but a new reading may have it.
+    fn must_pause(&self, limit: &Limit, charged: i64, size: i64) -> bool {
+        static WARNING: Once = Once::new();
+        let reading = limit.reading();
+        if self.is_full(reading) || self.fits(reading, charged, size) {
+            return false;
+        }
+        WARNING.call_once(|| {
+            let name = reading.room.resource.name();
+            eprintln!(
+                "warning: the run pauses to stay within the {name}, which distorts its results"
+            );
+        });
+        true
+    }
+
+    fn is_full(&self, reading: Reading) -> bool {
+        self.free_bytes(reading.room, FILL_SHARE_MAX) < 0.0
+    }
+
+    /// Whether the credit covers `charged`, if the last write has `size`.
+    fn fits(&self, Reading { room, settled_bytes, .. }: Reading, charged: i64, size: i64) -> bool {
+        let copied = if room.resource == Resource::Quota { COPIED_VALUES * size } else { 0 };
+        (charged + copied - settled_bytes) as f64 <= self.free_bytes(room, CREDIT_SHARE_MAX)
     }
 
     /// Renews a credit if that is due. Reporting its fullness is real work for a member, and would
