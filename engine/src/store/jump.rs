@@ -82,7 +82,9 @@ pub fn clock_revision(now: WallTime) -> Revision {
 }
 
 /// The revision to jump to. A store that is already ahead of the `clock` moves on by at least one
-/// whole step. The result still grows with the clock, so that a second restore ends higher.
+/// whole step. The result grows with the clock too, but falls by a step or two whenever the clock
+/// catches up. A rule without that fall would have to put every store that was restored recently
+/// ahead of the clock, and the restore of an older file would then go back.
 fn beyond(revision: Revision, clock: Revision) -> Revision {
     let steps = match revision.0 - clock.0 {
         ..0 => 0,

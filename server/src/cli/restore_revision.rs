@@ -57,14 +57,22 @@ impl NewRevision {
         })
     }
 
-    /// Warns if the operator's choice ends below the default for a store of the revision `old`.
+    /// Warns if clients may miss changes after this restore of the revision `old`, or after the
+    /// next one.
     pub(super) fn warning(self, old: Revision) -> Option<String> {
+        let default = clock_revision(process::wall_now());
         let chosen = match self {
+            NewRevision::Above(known) if known >= default => {
+                return Some(format!(
+                    "revision {known} is ahead of this machine's clock, which gives {default}. \
+                     Check the clock. This restore still moves the revision ahead, but another one \
+                     may take it back, so restart all clients if you restore again"
+                ));
+            }
             NewRevision::Above(_) => return None,
             NewRevision::Exactly(revision) => revision,
             NewRevision::Unchanged => old,
         };
-        let default = clock_revision(process::wall_now());
         (chosen < default || chosen == old).then(|| {
             format!(
                 "this store begins at revision {chosen}, and clients that have seen a higher one \

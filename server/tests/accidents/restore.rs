@@ -24,7 +24,8 @@ fn watch_from(server: &Server, start_revision: i64) -> WatchResponse {
     let create = WatchCreateRequest { key: "key".into(), start_revision, ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut call = Call::start(server.connect(), Name::Watch, None, &request.encode_to_vec());
-    let mut next = || WatchResponse::decode(call.next_response().expect("a response")).unwrap();
+    let mut next =
+        || WatchResponse::decode(call.next_response().expect("a response")).expect("valid");
     assert!(next().created);
     next()
 }
@@ -86,6 +87,18 @@ fn an_explicit_bump_gives_exactly_that_revision() {
         assert!(header(&server).raft_term > seen.raft_term);
         assert_eq!(watch_from(&server, 2).events.len(), if revision == 3 { 2 } else { 0 });
     }
+}
+
+#[test]
+fn a_store_that_is_ahead_of_the_clock_still_jumps_and_says_what_is_left() {
+    let (harness, ahead) = (with_snapshot("restore-clock"), 95 * 10_i64.pow(12));
+    harness.shell(&format!(
+        "rm -r data && ringbolt {RESTORE} --bump-revision={ahead} --mark-compacted && \
+         ringbolt snapshot save --data-dir data saved.db && rm -r data"
+    ));
+    assert!(run(&harness, RESTORE).1.contains("is ahead of this machine's clock"));
+    let jump = header(&harness.start(&[])).revision - ahead;
+    assert!((10_i64.pow(11)..3 * 10_i64.pow(11)).contains(&jump), "{jump}");
 }
 
 /// A cluster's hosts without data, each with a snapshot that holds the key `old`.
