@@ -525,7 +525,14 @@ part_unmounted_alone() {
     stop_runner
     expect_restored_like 1
     kill_members 1
+    cp -a "$WORK/disk/backups/main" "$WORK/outdated"
     umount "$volume"
+    cp -aT "$WORK/outdated" "$STORE"
+    echo "server:/backups $volume nfs" >"$WORK/fstab"
+    [ -f /etc/fstab ] || { not_checked "a restore from below a volume, which needs /etc/fstab"; return; }
+    mount --bind "$WORK/fstab" /etc/fstab
+    ! backup restore --data-dir="$WORK/stale" >"$WORK/restore.out" 2>&1 || fail "a restore reads below the volume"
+    grep -q 'but not mounted' "$WORK/restore.out" || fail "the restore says: $(cat "$WORK/restore.out")"
 }
 
 # Over a slow link.

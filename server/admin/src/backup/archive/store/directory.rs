@@ -115,7 +115,11 @@ impl Directory {
 
     /// The disk below a lost volume may have the same folders, so their presence proves nothing.
     fn require_volume(&self) -> Result<(), String> {
-        self.volume.get().map_or(Ok(()), Volume::require_mounted)
+        match self.volume.get() {
+            Some(volume) => volume.require_mounted(),
+            None if self.root.exists() => Volume::of(&self.root).map(drop),
+            None => Ok(()),
+        }
     }
 }
 

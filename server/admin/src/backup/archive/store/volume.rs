@@ -1,5 +1,6 @@
 //! Keeps backups off the disk that lies below a volume which is not mounted. They would count as
-//! healthy there, be lost together with the server, and be hidden once the volume is back.
+//! healthy there, be lost together with the server, and be hidden once the volume is back. Any
+//! backups that are there already may be outdated, so they are not read either.
 
 use std::ffi::OsString;
 use std::fs;
@@ -21,7 +22,7 @@ impl Volume {
     /// # Errors
     /// The volume does not seem to be mounted.
     pub(super) fn of(root: &Path) -> Result<Volume, String> {
-        let mounted = mount_points(MOUNTED);
+        let mounted = mounted_for(root);
         // Without /proc, nothing shows whether an expected volume is mounted.
         let expected = if mounted.is_empty() { Vec::new() } else { mount_points(EXPECTED) };
         Volume::among(root, &mounted, &expected)
@@ -33,7 +34,7 @@ impl Volume {
     /// It is not mounted any more.
     pub(super) fn require_mounted(&self) -> Result<(), String> {
         let point = &self.mount_point;
-        if point.parent().is_none() || mount_points(MOUNTED).contains(point) {
+        if point.parent().is_none() || mounted_for(point).contains(point) {
             return Ok(());
         }
         Err(format!("the volume at {point:?} is not mounted any more; mount it again"))
@@ -53,7 +54,8 @@ impl Volume {
         if let Some(point) = expected.find(is_absent) {
             return Err(format!(
                 "{root:?} is on the volume at {point:?}, which is in {EXPECTED} but not mounted; \
-                 mount it, or choose another location"
+                 mount it, or choose another location. To use backups that lie below the mount \
+                 point, move them elsewhere first"
             ));
         }
         match root.parent() {
@@ -64,6 +66,12 @@ impl Volume {
             _ => Ok(Volume { mount_point: mount_point.into() }),
         }
     }
+}
+
+/// The mount points, after an automounter has had the chance to mount the volume of `path`.
+fn mounted_for(path: &Path) -> Vec<PathBuf> {
+    let _only_a_trigger = path.join(".").metadata();
+    mount_points(MOUNTED)
 }
 
 fn mount_points(table: &str) -> Vec<PathBuf> {
