@@ -123,7 +123,7 @@ impl FromStr for Point {
         let parse = || {
             let [index, hash, fence] = text.split(':').collect::<Vec<_>>().try_into().ok()?;
             let hash = u64::from_str_radix(hash, 16).ok()?;
-            let revision = match fence.strip_suffix('+') {
+            let revision = match fence.strip_prefix('a') {
                 Some(known) => NewRevision::Above(Revision(known.parse().ok()?)),
                 None if fence == "0" => NewRevision::Unchanged,
                 None => NewRevision::Exactly(Revision(fence.parse().ok()?)),
@@ -138,7 +138,7 @@ impl fmt::Display for Point {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}:{:016x}:", self.index, self.hash)?;
         match self.revision {
-            NewRevision::Above(known) => write!(out, "{known}+"),
+            NewRevision::Above(known) => write!(out, "a{known}"),
             NewRevision::Exactly(revision) => write!(out, "{revision}"),
             NewRevision::Unchanged => write!(out, "0"),
         }

@@ -10,7 +10,7 @@ use ringbolt_proto::ringboltpb::Position;
 
 use super::archive::limits::FUTURE_NS;
 use super::archive::{Chains, Decryption, Link, Resets, now_ns};
-use super::choice::{clusters, emptied_refusal, unreadable_newest};
+use super::choice::{clusters, emptied_refusal, last_ns, unreadable_newest};
 use super::coverage::Coverage;
 use super::replay::Stop;
 use super::search::{Goal, Search};
@@ -48,7 +48,9 @@ pub fn run(options: &Options) -> Result<(), String> {
     let (mut report, mut problems, mut ends) = (table(&HEADER), Vec::new(), Vec::new());
     problems.extend(unreadable_newest(&source, options.cluster));
     for chains in clusters(&source, options.cluster)? {
-        if let Some(refusal) = emptied_refusal(chains) {
+        // A restore with a new token has answered the question, under another cluster id.
+        let is_replaced = source.catalog.chains().any(|other| last_ns(other) > last_ns(chains));
+        if let Some(refusal) = emptied_refusal(chains).filter(|_| !is_replaced) {
             warn(&format!("a restore will ask for a choice: {refusal}\n"));
         }
         let mut search = Search::new(&source, &identities, chains);

@@ -34,8 +34,9 @@ pub(super) fn check(config: &Config) -> Result<(), Refusal> {
         };
         let next = format!(
             "to form that cluster, move {} away on each member, and restore again with that \
-             member's flags, which here are: {}. To serve the store as it was restored, remove \
-             --initial-cluster and any discovery flags",
+             member's flags, which here are: {}. All members need the same token, of your \
+             choice, and in a backup restore the same --to-point. To serve the store as it was \
+             restored, remove --initial-cluster and any discovery flags",
             quoted(&member),
             flags(config, wanted)
         );
