@@ -398,7 +398,9 @@ check_history_ids() {
     cp -r "$WORK/store" "$WORK/shared"
     back_up "$WORK/shared"
     refuses 'its history id is' --prefix=t/ --from="$WORK/shared" --to-revision=3
-    has_printed "own history has revision $(revision_of 1), [0-9]+ keys, saved at .* give --to-revision $(revision_of 1) "
+    has_printed "own history has revision $(revision_of 1), [0-9]+ keys, saved at .* give --to-time "
+    revert --prefix=t/ --from="$WORK/shared" --to-time="$(grep -oP 'give --to-time \K\S+' "$WORK/output")"
+    has_printed "revision $(revision_of 1)\b"
 
     kill_members 1
     rm -r "$WORK/m1/data"
@@ -485,6 +487,12 @@ part_leases() {
     expect_keys pg/ 'pg/config 1 pg/new b pg/taken b'
     revert --prefix=pg/ --include-leased "${old[@]}"
     expect_keys pg/ 'pg/config 1 pg/released a pg/taken a'
+    eval "$(undo_command | sed 's/ --include-leased//')" >"$WORK/output" 2>&1
+    has_printed 'Kept 3 keys with a lease.*--include-leased'
+    write "put svc/a 1 --lease=$first" "put svc/b 1 --lease=$first"
+    write 'del svc/ --prefix'
+    changes --prefix=svc/
+    has_printed ' --prefix=svc/ --include-leased --to-revision [0-9]+$'
     echo "a lock is neither given back nor taken away, unless the user asks for its key"
 }
 

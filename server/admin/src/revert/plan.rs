@@ -276,7 +276,9 @@ impl Planner<'_> {
         if !action.is_write() || self.is_in_created_namespace(key) {
             return action;
         }
-        if self.options.action(source, before).is_write() {
+        let reverted = self.options.action(source, before);
+        // A revert with other flags than this undo's may have written a key with a lease.
+        if reverted.is_write() || reverted == Action::KeepLeased {
             // Controllers update a restored object at once. If it still has its UID, it counts as
             // the revert's write.
             let is_object = before.is_none() && self.plan.registry.resource_of(key).is_some();
@@ -285,9 +287,9 @@ impl Planner<'_> {
                 || both.and_then(|(old, live)| is_same_object(&old.value, &live.value))
                     == Some(true)
             {
-                return action;
+                return if reverted.is_write() { action } else { Action::KeepLeased };
             }
-            self.rewritten += 1;
+            self.rewritten += u64::from(reverted.is_write());
         }
         if source.or(before).is_none() { Action::KeepNew } else { Action::KeepChanged }
     }

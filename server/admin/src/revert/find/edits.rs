@@ -127,9 +127,17 @@ impl Batch {
     }
 
     /// Whether a guess is too weak to act on before the user has seen the plan. It is strong enough
-    /// only to reset an object that was written in the middle of a program's run.
-    pub fn is_doubtful(&self) -> bool {
-        self.0.iter().any(|edit| self.is_guess(edit) && (edit.is_creation || !edit.is_enclosed))
+    /// only to reset an object that was written in the middle of a program's run, in a namespace
+    /// that the program is known to have written to.
+    pub fn is_doubtful(&self, registry: &Registry) -> bool {
+        let (guesses, known): (Vec<_>, Vec<_>) = self.0.iter().partition(|it| self.is_guess(it));
+        let namespaces: HashSet<_> =
+            known.iter().filter_map(|edit| registry.namespace_of(&edit.key)).collect();
+        guesses.iter().any(|edit| {
+            let is_near =
+                registry.namespace_of(&edit.key).is_some_and(|it| namespaces.contains(it));
+            edit.is_creation || !edit.is_enclosed || !is_near
+        })
     }
 
     /// Whether a user made it, as opposed to a controller or a lease renewal.

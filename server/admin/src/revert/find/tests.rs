@@ -206,6 +206,20 @@ fn an_encrypted_secret_does_not_split_an_apply() {
 }
 
 #[test]
+fn an_encrypted_secret_of_another_namespace_is_a_guess_that_needs_a_plan() {
+    let mut mvcc = Mvcc::new();
+    for second in [1, 9] {
+        put_object(&mut mvcc, "roles/n/a", json!({"spec": second}), &[("kubectl", second)]);
+        put(&mut mvcc, "/registry/secrets/other/tls", &format!("k8s:enc:{second}"));
+        put_object(&mut mvcc, "roles/n/b", json!({"spec": second}), &[("kubectl", second)]);
+    }
+    let options = options("--prefix /registry/");
+    let found = Found::in_snapshot(options.query(), &mvcc, View::loaded(&mvcc)).unwrap();
+    let command = found.json()["edits"][0]["command"].as_str().unwrap().to_owned();
+    assert!(command.contains("other/tls") && command.ends_with("--to-revision 4"), "{command}");
+}
+
+#[test]
 fn an_encrypted_secret_at_either_end_of_an_apply_is_a_guess_that_needs_a_plan() {
     assert_eq!(batches_of("S a1 S a5"), "S?a S?a");
     assert_eq!(batches_of("a1 S a5 S"), "aS? aS?");

@@ -151,7 +151,8 @@ impl Found<'_> {
         // Omit `--apply`, so that the user sees the plan first, if the command only deletes, if it
         // may overwrite writes from after the searched backup or snapshot, or if it may name a key
         // that the user has not meant.
-        let is_doubtful = batch.is_doubtful() || undone.iter().any(|edit| edit.is_leased);
+        let is_doubtful = batch.is_doubtful(&self.query.scope.registry)
+            || undone.iter().any(|edit| edit.is_leased);
         let is_safe = batch.has_update() && self.end.is_none() && !is_doubtful;
         let apply = if is_safe { " --apply" } else { "" };
         Some(format!("{} --to-revision {before}{apply}", words.join(" ")))
