@@ -61,6 +61,18 @@ fn reading_changes_no_file_after_a_stop_a_kill_or_a_torn_write() {
 }
 
 #[test]
+fn every_command_reports_a_damaged_last_write() {
+    let harness = with_data("doubted-write", &[WAL]);
+    let preview = format!("ringbolt recover --dry-run --directory={DEFAULT}");
+    harness.shell(&format!("{preview} | grep 'nothing is damaged'"));
+    tear_tail(&harness);
+    harness.shell(&format!("{SAVE} 2>&1 | grep 'may have lost its last writes'"));
+    for command in [format!("{SAVE} --accept-loss"), preview] {
+        harness.shell(&format!("{command} 2>&1 | grep 'last write in the WAL is torn or damaged'"));
+    }
+}
+
+#[test]
 fn a_member_starts_on_a_copy_of_its_wal_that_was_saved_from() {
     let harness = with_data("saved-copy", &[WAL]);
     harness.shell(&format!("cp -a wal copy && {SAVE} --wal-dir=copy"));
@@ -83,9 +95,9 @@ fn an_undo_keeps_a_file_that_is_not_the_stores() {
     let harness = Harness::new("undo-foreign");
     etcd::single(&harness);
     harness.start(&[]).terminate();
-    harness.shell(&format!("echo mine >{DEFAULT}/backup.db"));
+    harness.shell(&format!("echo mine >{DEFAULT}/members.bak"));
     harness.shell("ringbolt convert --undo --data-dir=data");
-    assert_eq!(harness.read("data/member/set-aside-1/keyspaces/default/backup.db"), "mine\n");
+    assert_eq!(harness.read("data/member/set-aside-1/keyspaces/default/members.bak"), "mine\n");
     harness.shell("test $(find data/member/set-aside-1 -type f | wc -l) = 1");
 }
 

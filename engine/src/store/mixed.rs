@@ -33,7 +33,7 @@ pub(crate) const SPOOL_FILE: &str = "etcd-snapshot";
 pub(crate) const TOO_LARGE_FILE: &str = "etcd-snapshot.too-large";
 /// The file whose modification time tells when an etcd member last computed a costly hash for this
 /// member, and the hashes were equal.
-const COMPARED_FILE: &str = "members.compared";
+pub(super) const COMPARED_FILE: &str = "members.compared";
 
 /// Whether the log is in Ringbolt's format or in etcd's, and what that allows. `MemberRecord` owns
 /// it while a replica runs.

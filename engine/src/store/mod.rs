@@ -11,6 +11,7 @@
 //! | `storage`, `checkpoint_files` | the WAL and the checkpoints, in the terms of Raft |
 //! | `bootstrap`, `follow` | which member of which cluster a keyspace without data is |
 //! | `copy`, `marker` | whether the directory is a copy; what a start tells later ones |
+//! | `names` | which files are the store's own |
 //! | `jump` | how far the revision and the term jump after a restore |
 //! | `plan`, `next_file` | the decisions of a start, before and after the replay, without I/O |
 //! | `startup`, `preload`, `replay` | opening the files, and applying the committed entries |
@@ -67,6 +68,7 @@ pub(crate) mod member_file;
 pub(crate) mod member_record;
 pub(crate) mod memory_limit;
 pub(crate) mod mixed;
+mod names;
 mod new_store;
 mod next_file;
 mod offline;
@@ -83,6 +85,7 @@ pub use jump::{Jump, clock_revision};
 pub use marker::{COPY_FILE, FORCED_FILE};
 pub use member_file::{MEMBER_FILE, listed_members, lists_no_peer};
 pub use mixed::{KEYSPACES_REFUSED, MixedRecord};
+pub use names::is_store_file;
 pub use new_store::NewStore;
 pub use offline::{OfflineStore, StorePaths};
 pub use repair::{LossReport, accept_loss, preview_loss};

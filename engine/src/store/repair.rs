@@ -26,6 +26,8 @@ use crate::wal::{self, Checkpoint, Entry, Identity, Recovered, RepairHints, Wal,
 pub struct LossReport {
     /// Why the WAL does not open; `None` if it does.
     pub damage: Option<wal::OpenError>,
+    /// Whether the WAL opens only without its last write, which may have been acknowledged.
+    pub is_last_write_doubted: bool,
     /// The revision of the store with all entries that are kept.
     pub revision: Revision,
     /// The term and the index of the last entry that a repair would keep.
@@ -282,6 +284,7 @@ pub(super) async fn read_surviving(
     let (writes, other_changes) = count_changes(&preview.discarded);
     let report = LossReport {
         damage: preview.damage,
+        is_last_write_doubted: preview.is_last_write_doubted,
         revision: state.mvcc.revision(),
         end: (state.applied_term(), state.applied()),
         keys: state.mvcc.keys_count(),

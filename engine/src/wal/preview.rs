@@ -11,7 +11,7 @@ use crate::limits::WAL_LOCK_WAIT_MS;
 use crate::types::RaftIndex;
 use crate::wal::format::BLOCK_BYTES;
 use crate::wal::manifest::{MANIFEST_FILE, Manifest};
-use crate::wal::open::{check, into_unrecoverable, lock_wal, read_manifest};
+use crate::wal::open::{check, into_unrecoverable, lock_wal, read_manifest, torn_tail};
 use crate::wal::recovery::context::{Context, LossPolicy};
 use crate::wal::recovery::load::scan_listed;
 use crate::wal::recovery::replay::{Content, replay};
@@ -27,6 +27,8 @@ use crate::wal::types::{Checkpoint, Entry, Identity, OpenError, RepairHints, Wal
 pub struct Preview {
     /// Why the WAL does not open; `None` if it does.
     pub damage: Option<OpenError>,
+    /// Whether the WAL opens only without its last write, which may have been acknowledged.
+    pub is_last_write_doubted: bool,
     /// The member that the WAL belongs to.
     pub identity: Identity,
     /// The checkpoint that the kept entries follow.
@@ -73,12 +75,18 @@ pub async fn preview(
         }
         Err(error) => return Err(error),
     };
-    let (Scanned { scans, walk: chain }, mut content) =
+    let (scanned, mut content) =
         scan_surviving(&context, &mut manifest, config, hints, damage.is_some()).await?;
+    let is_last_write_doubted = damage.is_none() && {
+        let tail = torn_tail(&manifest, LossPolicy::Refuse, &scanned, &mut content);
+        manifest.doubt.or(tail.and_then(|tail| tail.doubt)).is_some()
+    };
+    let Scanned { scans, walk: chain } = scanned;
     content.load_entries(io, &scans).await?;
     let last_kept = RaftIndex(content.last_index());
     let mut preview = Preview {
         damage,
+        is_last_write_doubted,
         identity: manifest.identity,
         checkpoint: content.checkpoint,
         kept: content.entries,

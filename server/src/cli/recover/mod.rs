@@ -32,6 +32,7 @@ use crate::disk::data_dir::{owner, wal_dir};
 use crate::process::fatal::recover_command;
 
 const MOUNT: &str = "If the WAL's disk is not mounted, mount it, and no repair is needed";
+const START: &str = "No repair is needed. Start the server, which drops that write.";
 const USAGE: &str = "usage: ringbolt recover --dry-run|--accept-loss --directory=DIR \
                      [--wal-directory=DIR] [--fsync=safe|unsafe-no-fsync]\n\
                      DIR is the directory of one keyspace, as named in the startup error, for \
@@ -147,9 +148,14 @@ fn dry_run(paths: &StorePaths, loss: &LossReport, is_wal_lost: bool) -> String {
     let Some(damage) = &loss.damage else {
         let (shown, revision) = (directory.display(), loss.revision);
         let (term, index) = (loss.end.0.0, loss.end.1.0);
+        let found = match loss.is_last_write_doubted {
+            true => format!("{}; without it,", report::DOUBTED_WRITE),
+            false => "nothing is damaged;".to_owned(),
+        };
+        let next = if loss.is_last_write_doubted { format!("\n{START}") } else { String::new() };
         return format!(
-            "{shown}: nothing is damaged; the store is at revision {revision}\nIts log ends in \
-             term {term}, at index {index}."
+            "{shown}: {found} the store is at revision {revision}\nIts log ends in term {term}, \
+             at index {index}.{next}"
         );
     };
     let mount = if is_wal_lost { format!("{MOUNT}.\n") } else { String::new() };
@@ -183,8 +189,8 @@ async fn repair(
                 .await?;
             }
             let outcome = match recovered.doubt {
-                None => "nothing is damaged, nothing was discarded",
-                Some(_) => "its last write is torn or damaged; start the server, which drops it",
+                None => "nothing is damaged, nothing was discarded".to_owned(),
+                Some(_) => format!("{}\n{START}", report::DOUBTED_WRITE),
             };
             return Ok(format!("{}: {outcome}", directory.display()));
         }

@@ -3,6 +3,10 @@
 use ringbolt_engine::store::LossReport;
 use ringbolt_engine::wal::OpenError;
 
+/// Describes a WAL that opens only without its last write.
+pub(in crate::cli) const DOUBTED_WRITE: &str =
+    "the last write in the WAL is torn or damaged, and may have been acknowledged";
+
 /// Describes the damage, without the advice that a failed start adds.
 pub(in crate::cli) fn damage(error: &OpenError) -> String {
     match error {

@@ -126,6 +126,8 @@ async fn surviving_state(io: Io, paths: StorePaths) -> Result<State, String> {
     if let Some(damage) = &loss.damage {
         warn(format_args!("{}\n{}", report::damage(damage), report::loss(&loss)));
         warn("the store has lost its last writes");
+    } else if loss.is_last_write_doubted {
+        warn(format_args!("{}; the snapshot lacks it", report::DOUBTED_WRITE));
     }
     Ok(state)
 }

@@ -10,13 +10,12 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use ringbolt_engine::store::MEMBER_FILE;
-use ringbolt_engine::wal::MANIFEST_FILE;
+use ringbolt_engine::store::is_store_file;
 use ringbolt_io::process::{self, create_private_dir};
 
 use super::etcd::{self, Converted};
 use super::marker::{self, MARKER};
-use super::pairing::{DATA_RECORD, LOCK, Listing, PENDING, WAL_RECORD};
+use super::pairing::{ADOPT, DATA_RECORD, LOCK, Listing, PENDING, UNFINISHED, WAL_RECORD};
 use super::verdict::Pair;
 use super::{KEYSPACES, MEMBER, PARTIAL, UNSTARTED};
 use super::{files, handback, has_own_member, kept, marker_path, migration, started, unpaired};
@@ -257,12 +256,26 @@ fn remove_directory(directory: &Listing) -> Result<(), String> {
 /// Whether a keyspace or its WAL has files of this name. Any other file is the operator's, and
 /// nothing shows that it is obsolete.
 fn is_own_file(name: &str) -> bool {
-    const STEMS: [&str; 6] =
-        [MANIFEST_FILE, MEMBER_FILE, WAL_RECORD, DATA_RECORD, LOCK, "etcd-snapshot"];
-    const KINDS: [&str; 6] = ["wal", "checkpoint", "partial", "reserve", "headroom", "cut"];
-    let has_stem = |stem| {
-        name.strip_prefix(stem).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '-']))
-    };
-    STEMS.into_iter().any(has_stem)
-        || name.rsplit_once('.').is_some_and(|(_, kind)| KINDS.contains(&kind))
+    is_store_file(name)
+        || [WAL_RECORD, PENDING, ADOPT, DATA_RECORD, LOCK, UNFINISHED].contains(&name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_own_file;
+
+    #[test]
+    fn a_name_that_only_resembles_one_of_the_stores_is_the_operators() {
+        let own = "mark mark-00000000000000af members members.next members.copy members.forced \
+            members.delayed members.place members.compared members.compared.next members.restored \
+            members.restored-term etcd-snapshot etcd-snapshot.too-large wal-dir wal-dir.pending \
+            wal-dir.adopt data-dir lock record.partial 00000001.wal 00000001.wal.partial \
+            00000001.00000000000000af.cut 00000000000000af.reserve 00000000000000af.headroom \
+            00000000000000000007-00000000000000af.checkpoint \
+            00000000000000000007-00000000000000af.checkpoint.partial";
+        let foreign = "members.bak members-old mark.orig mark-old wal-dir.bak lock.txt old.wal \
+            etcd-snapshot.db etcd-snapshot-2027 good.checkpoint backup.db.partial my.reserve a.cut";
+        own.split(' ').for_each(|name| assert!(is_own_file(name), "{name}"));
+        foreign.split(' ').for_each(|name| assert!(!is_own_file(name), "{name}"));
+    }
 }
