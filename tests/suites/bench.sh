@@ -211,6 +211,8 @@ check_guard() { # check_guard RESOURCE MOUNTS [FLAG...]: a run spares a server t
     BIN=$WORK/confined start_server "small-$resource-$#" "$@"
     # More bytes than the first credit covers are in flight at once, but they fit the server.
     bench 0 --endpoints "$ENDPOINT" put --val-size=100KB --clients=120 --total=120
+    # With another key in the store, the run may not compact, and so frees nothing.
+    ctl put other key >/dev/null
     bench 1 --endpoints "$ENDPOINT" "${FILLER[@]}" --duration=200s
     says "stopped before it fills the $resource"
     holds '.requests > 100 and .errors_by_status == {}'
@@ -222,7 +224,7 @@ check_guards() {
     unshare -rm true 2>/dev/null || { not_checked "a small memory and disk, which need namespaces"; return; }
     local memory="mount --bind $WORK/meminfo /proc/meminfo"
     echo 'MemTotal: 131072 kB' >"$WORK/meminfo"
-    local FILLER=(txn-put --txn-ops=128 --key-space-size=100000000 --clients=1000 --conns=4)
+    local FILLER=(txn-put --txn-ops=128 --key-size=4 --val-size=1 --key-space-size=1000000 --clients=2000 --conns=4)
     check_guard memory "$memory"
     FILLER=(put --val-size=100KB --clients=8)
     # With this flag, the endpoint serves no /metrics.

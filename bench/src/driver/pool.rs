@@ -341,6 +341,10 @@ impl<T: Copy> Pool<T> {
 
     /// Forgets the unanswered unary calls, and returns their tags. Streams stay open.
     pub fn abandon(&mut self) -> Vec<T> {
+        // A call that the guard has refused was never sent, so it is no failure of the server.
+        if guard::has_stopped() {
+            self.held.clear();
+        }
         let mut tags = Vec::from_iter(self.held.drain(..).map(|(.., tag)| tag));
         for link in &mut self.links {
             tags.extend(link.queued.drain(..).map(|(_, _, tag)| tag));

@@ -41,8 +41,10 @@ const PAGE_BYTES: i64 = 4096;
 const COPIED_VALUES: i64 = 8;
 /// The most that a lease stores.
 const LEASE_BYTES: i64 = 512;
-/// What a version or a tombstone stores beside its key and value.
-const RECORD_BYTES: i64 = 64;
+/// What a new key takes beside its name and value, with the index and the room to delete it.
+const KEY_BYTES: i64 = 128;
+/// What a tombstone stores beside its key.
+const TOMBSTONE_BYTES: i64 = 64;
 
 static GUARD: Mutex<Weak<Guard>> = Mutex::new(Weak::new());
 
@@ -161,7 +163,7 @@ pub fn require(bytes: f64) -> io::Result<()> {
 /// Keeps room to remove `count` more keys like this one, or fewer if it is negative.
 pub fn reserve_removal(key: &[u8], count: i64) {
     if let Some(guard) = current() {
-        let bytes = OVERHEAD_FACTOR * (key.len() as i64 + RECORD_BYTES);
+        let bytes = OVERHEAD_FACTOR * (key.len() as i64 + TOMBSTONE_BYTES);
         guard.reserved_bytes.fetch_add(count * bytes, Relaxed);
     }
 }
@@ -191,7 +193,7 @@ impl Meter {
     pub fn charge(&mut self, path: &str, message: &[u8], calls: usize) -> io::Result<bool> {
         let Some(guard) = current() else { return Ok(true) };
         let records = if path == method::TXN { count_operations(message) } else { 1 };
-        let size = message.len() as i64 + records * RECORD_BYTES;
+        let size = message.len() as i64 + records * KEY_BYTES;
         let bytes = match path {
             method::LEASE_GRANT => LEASE_BYTES,
             method::PUT => (OVERHEAD_FACTOR * size).min(size + PAGE_BYTES),

@@ -36,8 +36,8 @@ pub struct Change {
     pub written: i64,
     /// The number of keys. Above 1 for the deletion of a range, which begins with `key`.
     pub count: u64,
-    /// How many of the keys a revert leaves alone without `--include-leased`.
-    pub needing_consent: u64,
+    /// Whether a revert leaves the key alone without `--include-leased`.
+    pub needs_consent: bool,
 }
 
 /// What has happened to the key.
@@ -176,14 +176,12 @@ impl<'a> Changes<'a> {
         // changes, and updates of its status must not count.
         let has_edits = resource.is_some() && is_object(&kv.value, metadata);
         let written = if has_edits { kv.create_revision } else { kv.mod_revision };
-        let needing_consent = u64::from(needs_consent(self.scope, kv));
         let ascends = std::mem::replace(&mut self.last_key, key.clone()) < key;
         if let Some(last) = self.list.last_mut().filter(|_| ascends && !has_edits)
             && (last.at.revision, last.role, self.scope.row_of(&last.key))
                 == (at.revision, role, self.scope.row_of(&key))
         {
             (last.count, last.written) = (last.count + 1, last.written.max(written));
-            last.needing_consent += needing_consent;
             return;
         }
         if self.list.len() == CHANGES_MAX {
@@ -191,7 +189,8 @@ impl<'a> Changes<'a> {
             self.dropped = self.dropped.max(self.list[CHANGES_MAX / 2].at.revision - 1);
             self.list.drain(..CHANGES_MAX / 2);
         }
-        self.list.push(Change { at, key, kind, role, written, count: 1, needing_consent });
+        let needs_consent = needs_consent(self.scope, kv);
+        self.list.push(Change { at, key, kind, role, written, count: 1, needs_consent });
     }
 }
 

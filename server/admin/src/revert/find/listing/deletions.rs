@@ -121,7 +121,7 @@ impl Found<'_> {
             notes
                 .push("These are updates of encrypted objects, which may begin a deletion.".into());
         }
-        if burst.deletions.iter().any(|it| it.needing_consent > 0) {
+        if burst.deletions.iter().any(|it| it.needs_consent) {
             notes.push("Keys with a lease come back only with --include-leased or --key.".into());
         }
         let mut others = KeySample::default();
@@ -141,22 +141,16 @@ impl Found<'_> {
         (first > self.oldest.revision).then_some(first - 1)
     }
 
-    /// The command that reverts a burst. If it can reset or delete keys, or restores only keys
-    /// with a lease, it lacks `--apply`, so that the user sees the plan first.
+    /// The command that reverts a burst. If it can reset or delete keys, it lacks `--apply`, so
+    /// that the user sees the plan first.
     fn command(&self, burst: &Burst, companions: &[&Change]) -> Option<String> {
-        let is_leased = burst.deletions.iter().all(|it| it.needing_consent == it.count);
-        let line = match is_leased {
-            true => {
-                command::after_search(&["--include-leased", "--skip-leased"]) + " --include-leased"
-            }
-            false => command::after_search(&[]),
-        };
+        let line = command::after_search(&[]);
         let keys = companions.iter().map(|it| format!(" --key={}", command::word(&it.key)));
         let defined =
             companions.iter().filter_map(|it| self.query.scope.registry.defined_by(&it.key));
         let prefixes = defined.map(|range| format!(" --prefix={}", command::word(&range.start)));
         let flags = String::from_iter(BTreeSet::from_iter(keys.chain(prefixes)));
-        let apply = if self.query.overwrites || is_leased { "" } else { " --apply" };
+        let apply = if self.query.overwrites { "" } else { " --apply" };
         Some(format!(
             "{line}{flags} --to-revision {}{apply}",
             self.revision_before(burst, companions)?
