@@ -117,8 +117,7 @@ impl Directory {
     fn require_volume(&self) -> Result<(), String> {
         match self.volume.get() {
             Some(volume) => volume.require_mounted(),
-            None if self.root.exists() => Volume::of(&self.root).map(drop),
-            None => Ok(()),
+            None => Volume::of(&self.root).map(drop),
         }
     }
 }

@@ -54,12 +54,14 @@ impl Volume {
         if let Some(point) = expected.find(is_absent) {
             return Err(format!(
                 "{root:?} is on the volume at {point:?}, which is in {EXPECTED} but not mounted; \
-                 mount it, or choose another location. To use backups that lie below the mount \
-                 point, move them elsewhere first"
+                 mount it, or remove its line there if the volume is no longer in use"
             ));
         }
+        // A new volume, such as a pod's claim, has no folders yet. The mount points of removable
+        // disks come and go below /run.
+        let is_top = existing == mount_point && !matches!(existing.to_str(), Some("/" | "/run"));
         match root.parent() {
-            Some(parent) if missing_count > 1 => Err(format!(
+            Some(parent) if missing_count > 1 && !is_top => Err(format!(
                 "{parent:?} does not exist; mount its volume or create it, or write a bucket as \
                  s3://BUCKET/PREFIX"
             )),
@@ -118,7 +120,7 @@ mod tests {
         let find = |below: &str, mounted: usize, expected: usize| {
             Volume::among(&nfs.join(below), &both[..mounted], &both[..expected])
         };
-        for below in ["", "backups"] {
+        for below in ["", "backups", "backups/main"] {
             assert_eq!(find(below, 2, 2), Ok(Volume { mount_point: both[1].clone() }));
             assert!(find(below, 1, 2).unwrap_err().contains("but not mounted"));
         }
