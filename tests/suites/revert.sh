@@ -492,7 +492,8 @@ part_leases() {
     write "put svc/a 1 --lease=$first" "put svc/b 1 --lease=$first"
     write 'del svc/ --prefix'
     changes --prefix=svc/
-    has_printed ' --prefix=svc/ --include-leased --to-revision [0-9]+$'
+    has_printed 'come back only with --include-leased'
+    ! grep -E -- '--include-leased.* --to-revision' "$WORK/output" || fail "the command would give a lock back"
     echo "a lock is neither given back nor taken away, unless the user asks for its key"
 }
 

@@ -122,7 +122,11 @@ impl Found<'_> {
                 .push("These are updates of encrypted objects, which may begin a deletion.".into());
         }
         if burst.deletions.iter().any(|it| it.needs_consent) {
-            notes.push("Keys with a lease come back only with --include-leased or --key.".into());
+            notes.push(
+                "Keys with a lease come back only with --include-leased or --key, which can give a \
+                 lock back to its old holder."
+                    .into(),
+            );
         }
         let mut others = KeySample::default();
         burst.companions(&self.namespaces).iter().for_each(|it| others.add(&it.key));
