@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
 
-use super::{Length, Pacer, Pool, Recorder, Reply, float, interrupted};
+use super::{Length, Pacer, Pool, Recorder, Reply, float, guard, interrupted};
 use crate::client::{Code, Status, Target};
 use crate::limits::{BEHIND_CHECKS, BEHIND_TIME_MIN, DRAIN_TIME_MAX, POLL_TIME_MAX};
 use crate::report::model::Run;
@@ -358,8 +358,14 @@ impl<'a, R: Requests + ?Sized> Loop<'a, R> {
     /// are removed, or counts in the next window.
     pub fn drain(&mut self, time_max: Duration) -> io::Result<()> {
         let begin = Instant::now();
+        self.pool.withdraw_held();
         loop {
-            let time_max = if interrupted() { DRAIN_TIME_MAX } else { time_max };
+            let time_max = match interrupted() {
+                true => DRAIN_TIME_MAX,
+                // The server is healthy then, and a late write would outlive the cleanup.
+                false if guard::has_stopped() && self.pool.calls() > 0 => Duration::MAX,
+                false => time_max,
+            };
             let expects_events =
                 self.requests.events_awaited() > 0 && self.last_reply.elapsed() < self.timeout;
             if (self.pool.calls() == 0 && !expects_events) || begin.elapsed() > time_max {

@@ -339,12 +339,17 @@ impl<T: Copy> Pool<T> {
         self.check_for_stall()
     }
 
+    /// Forgets the calls that the guard holds back. They were never sent, so they have not failed.
+    pub fn withdraw_held(&mut self) {
+        for (connection, ..) in self.held.drain(..) {
+            let endpoint = connection % self.loads.len();
+            self.loads[endpoint].calls -= 1;
+            self.links[connection].calls -= 1;
+        }
+    }
+
     /// Forgets the unanswered unary calls, and returns their tags. Streams stay open.
     pub fn abandon(&mut self) -> Vec<T> {
-        // A call that the guard has refused was never sent, so it is no failure of the server.
-        if guard::has_stopped() {
-            self.held.clear();
-        }
         let mut tags = Vec::from_iter(self.held.drain(..).map(|(.., tag)| tag));
         for link in &mut self.links {
             tags.extend(link.queued.drain(..).map(|(_, _, tag)| tag));
