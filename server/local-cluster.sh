@@ -216,7 +216,7 @@ done
 
 echo "$base_port" >"$directory/base-port"
 leader=$(find_leader)
-print_summary "$@"
 is_ready=1
+print_summary "$@"
 # The shell would report each killed member, with its whole command line.
 follow "$@" 2>/dev/null
