@@ -39,11 +39,6 @@ fn release(target: &Target) -> Option<String> {
     Some(rest.split_once('"')?.0.to_owned())
 }
 
-/// Returns the value of one series in the text of `/metrics`.
-pub fn sample(text: &str, series: &str) -> Option<f64> {
-    text.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
-}
-
 impl Stages {
     /// Returns `None` unless every endpoint has the histograms.
     pub fn scrape(target: &Target) -> Option<Stages> {

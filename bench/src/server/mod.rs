@@ -16,7 +16,6 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::str::FromStr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -25,6 +24,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::certificates::Certificates;
 use crate::client::{Connection, Endpoint, Target, http_get, method};
+use crate::driver::number_after;
 use crate::limits::{
     CHECKPOINT_POLL_INTERVAL, LOG_TAIL_BYTES_MAX, READY_S_MAX, RESPONSE_S_MAX, SETTLE_S,
 };
@@ -459,11 +459,6 @@ impl Server {
     pub fn cpu(&self) -> io::Result<Duration> {
         cpu::of_process(self.id())
     }
-}
-
-/// Returns the number of the line that consists of `name` and that number.
-fn number_after<T: FromStr>(text: &str, name: &str) -> Option<T> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }
 
 /// Returns the sockets in the text of `/proc/net/tcp` that listen on `port`, as `/proc/PID/fd`

@@ -11,8 +11,7 @@ use ringbolt_proto::ringboltpb::{TopRequest, TopResponse};
 
 use super::{CREDIT_SHARE_MAX, FILL_SHARE_MAX, Resource, Room};
 use crate::client::{Code, Status, Target};
-use crate::driver::float;
-use crate::driver::stages::sample;
+use crate::driver::{float, number_after};
 use crate::limits::METRICS_TIME_MAX;
 
 const TOP: &str = "/ringboltpb.Activity/Top";
@@ -82,16 +81,16 @@ impl Figures {
         };
         let ratio = |resource: Resource| {
             let series = format!("ringbolt_fullness_ratio{{resource=\"{}\"}}", resource.name());
-            Some((resource, sample(text, &series)?))
+            Some((resource, number_after(text, &series)?))
         };
         let resident_bytes = match top {
             Some(top) => float(top.resident_bytes),
-            None => sample(text, "process_resident_memory_bytes")? - MAPPED_BYTES_MAX,
+            None => number_after::<f64>(text, "process_resident_memory_bytes")? - MAPPED_BYTES_MAX,
         };
         Some(Figures {
             ratios: [Resource::Memory, Resource::Disk].into_iter().filter_map(ratio).collect(),
             resident_bytes,
-            stored_bytes: sample(text, "ringbolt_store_stored_bytes")?,
+            stored_bytes: number_after(text, "ringbolt_store_stored_bytes")?,
         })
     }
 
