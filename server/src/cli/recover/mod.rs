@@ -148,11 +148,10 @@ fn dry_run(paths: &StorePaths, loss: &LossReport, is_wal_lost: bool) -> String {
     let Some(damage) = &loss.damage else {
         let (shown, revision) = (directory.display(), loss.revision);
         let (term, index) = (loss.end.0.0, loss.end.1.0);
-        let found = match loss.is_last_write_doubted {
-            true => format!("{}; without it,", report::DOUBTED_WRITE),
-            false => "nothing is damaged;".to_owned(),
+        let (found, next) = match loss.is_last_write_doubted {
+            true => (format!("{}; without it,", report::DOUBTED_WRITE), format!("\n{START}")),
+            false => ("nothing is damaged;".to_owned(), String::new()),
         };
-        let next = if loss.is_last_write_doubted { format!("\n{START}") } else { String::new() };
         return format!(
             "{shown}: {found} the store is at revision {revision}\nIts log ends in term {term}, \
              at index {index}.{next}"
