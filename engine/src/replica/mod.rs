@@ -259,8 +259,8 @@ pub struct Status {
     /// Whether no login can go through the log, because this member is not ready yet or its
     /// directory is gone. An administrator must still be able to log in and save a snapshot.
     pub has_local_logins: bool,
-    /// Whether a snapshot is all that this member has to offer for now: it is not ready, and either
-    /// its directory is gone, or it has no leader but holds entries that one has committed.
+    /// Whether a snapshot is all that this member can serve: it is not ready, and either its
+    /// directory is gone, or it has no leader but holds entries that a leader has committed.
     pub is_stranded: bool,
     /// Linearizable reads that timed out without a read index.
     pub read_index_failures: u64,

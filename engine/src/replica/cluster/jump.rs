@@ -1,8 +1,9 @@
 //! Decides when the leader of a restored store moves its term and its revision ahead.
 //!
-//! The first leader stands again in a term that follows from its clock. Whoever leads that term or
-//! a later one then commits the fence, before the store is set up for clients. Only the leader
-//! skips terms, because a member that started late with a later term of its own would depose it.
+//! The first leader starts a new election, in a term that follows from its clock. The leader of
+//! that term or a later one then commits the fence, before the store is set up for clients. Only
+//! the leader skips terms, because a member that started late with a later term of its own would
+//! depose it.
 
 use std::cell::Cell;
 
@@ -18,7 +19,7 @@ use crate::types::Term;
 pub(in crate::replica) struct PendingJump(pub(in crate::replica) Cell<Option<Jump>>);
 
 impl PendingJump {
-    /// Lets the leader `node` stand again in a later term, if that is due. Returns whether it is.
+    /// Lets the leader `node` campaign in a later term, if that is due. Returns whether it is.
     pub(in crate::replica) fn skip_terms(
         &self,
         node: &mut Node,
