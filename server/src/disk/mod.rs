@@ -26,7 +26,7 @@
 //!   `wal-dir` exists.
 //! - `disk/data_dir/files.rs`, `shrink_reserve`: 128 KiB of a `*.reserve` on a full disk. Proof: a
 //!   reserve holds no data, and this one has one link.
-//! - `disk/data_dir/migration.rs`, `etcd::put_back`: the file `member`; empty folders;
+//! - `disk/data_dir/migration/`, `etcd::put_back`: the file `member`; empty folders;
 //!   `member.next`. Proof: the file begins with the conversion's notice; `rmdir` fails on any file.
 //! - `migration::run`, `teardown::clean_for_etcd`: a marker outside `member/`. Proof: `keyspaces/`
 //!   beside it holds no store, and the marker is locked.
