@@ -15,7 +15,7 @@ import (
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
-// The loads and the proxy with which tests/mixed/canary.sh tries a member beside etcd.
+// The loads and the proxy with which tests/suites/mixed/canary.sh tries a member beside etcd.
 
 const (
 	importWorkers     = 24

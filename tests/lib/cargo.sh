@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # What the suites of Cargo's tests share. Sourced. Each takes one kind of target, so none is left out.
-source tests/suites/tier.sh
+source tests/lib/tier.sh
 
-mapfile -t SLOW_TESTS < <(grep '^[^#]' tests/suites/slow-tests.txt)
+mapfile -t SLOW_TESTS < <(grep '^[^#]' tests/suites/slow/tests.txt)
 
 run_cargo_tests() { # run_cargo_tests TARGETS
     local skips=()
@@ -11,6 +11,6 @@ run_cargo_tests() { # run_cargo_tests TARGETS
     ! is_quick || return 0
     # Again with io_uring refused, as in many containers. The tests that need it have run above.
     SKIPS='' perl tests/suites/without-io-uring.pl \
-        bash -c "source tests/suites/tier.sh; test_cargo test --no-fail-fast ${1@Q}" 2>&1 |
+        bash -c "source tests/lib/tier.sh; test_cargo test --no-fail-fast ${1@Q}" 2>&1 |
         grep -v '^not checked: .*io_uring'
 }

@@ -23,9 +23,9 @@ install_python() {
         venv/bin/pip install --quiet --disable-pip-version-check --requirement ./*.txt
 }
 
-use_python() { # use_python NAME: sets VENV to an environment with the packages of python/NAME.txt
+use_python() { # use_python SUITE: sets VENV to an environment with the packages of its requirements.txt
     has_needs python3 || return
-    PYTHON=$(python_program) cached "python-$1" install_python "tests/clients/python/$1.txt" .python-version
+    PYTHON=$(python_program) cached "python-$1" install_python "tests/suites/$1/requirements.txt" .python-version
     # shellcheck disable=SC2034 # for the caller
     VENV=$CLIENTS/python-$1/venv
 }
@@ -34,13 +34,13 @@ install_node() { npm ci --ignore-scripts --no-audit --no-fund --loglevel=error; 
 
 use_node() {
     has_needs node npm || return
-    cached node install_node tests/clients/node/package{,-lock}.json
+    cached node install_node tests/suites/libraries/node/package{,-lock}.json
     export NODE_PATH=$CLIENTS/node/node_modules
 }
 
 use_page_tools() { # the status page's browser driver, linter and type checker
     has_needs node npm || return
-    cached page install_node tests/page/package{,-lock}.json
+    cached page install_node tests/suites/page/package{,-lock}.json
     export NODE_PATH=$CLIENTS/page/node_modules
 }
 
@@ -53,13 +53,13 @@ install_java() { maven dependency:copy-dependencies -DoutputDirectory=jars; }
 
 use_java() {
     has_needs java mvn || return
-    cached java install_java tests/clients/java/pom.xml
+    cached java install_java tests/suites/libraries/java/pom.xml
     export CLASSPATH="$CLIENTS/java/jars/*"
 }
 
 use_rust() { has_needs cargo cc protoc descriptor.proto; }
 
-client_cargo() { # client_cargo COMMAND [ARGUMENT...]: on the crate in rust/
+client_cargo() { # client_cargo COMMAND [ARGUMENT...]: on the Rust client of the suite `libraries`
     CARGO_TARGET_DIR=$CLIENTS/rust/target \
-        cargo "$1" --quiet --locked --manifest-path tests/clients/rust/Cargo.toml "${@:2}"
+        cargo "$1" --quiet --locked --manifest-path tests/suites/libraries/rust/Cargo.toml "${@:2}"
 }

@@ -16,7 +16,7 @@ export TOOLS
 # A first build gains nothing from incremental compilation, and pays for it. Huge pages in rustc's
 # allocator save page faults, which are slow in a virtual machine.
 quick_cargo() {
-    local wrapper=tests/suites/rustc.sh
+    local wrapper=tests/lib/rustc.sh
     # Cargo caches by the wrapper's path, so what was built without clippy never counts as linted.
     clippy-driver --version >/dev/null 2>&1 || wrapper=tests/../$wrapper
     CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} MALLOC_CONF=${MALLOC_CONF-thp:always,metadata_thp:always} \

@@ -255,6 +255,6 @@ echo "$(grep -c '^\$' "$WORK/ours/transcript") commands answered as by etcd"
 
 source tests/lib/members.sh
 source tests/lib/secured.sh
-source tests/lib/health.sh
+source tests/suites/admin/health.sh
 check_outages
 check_hidden_members

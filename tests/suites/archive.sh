@@ -8,7 +8,7 @@ need jq zstd curl openssl
 peers etcd
 source tests/lib/members.sh
 source tests/lib/pki.sh
-source tests/lib/s3.sh
+source tests/suites/archive/s3.sh
 
 FIXTURES=("$PWD"/tests/compat/backup{1,1-0ca2a47,2,3,3-5cf7235,3-mixed,3-adc0632,3-0016f2f,3-bc0564b})
 FIXTURE=${FIXTURES[-1]}

@@ -12,7 +12,7 @@ source tests/suites/lib.sh
 need aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64 dpkg-deb readelf mkfs.ext4 jq xz
 peers etcd
 source tests/lib/glibc.sh
-source tests/arm64/packages.sh
+source tests/suites/arm64/packages.sh
 
 PARTS=("$@")
 [ $# -gt 0 ] || PARTS=(compare crash directories pages)
@@ -38,7 +38,7 @@ for part in "${PARTS[@]}"; do
         # qemu-user has no io_uring, which is what CONFINED tells a suite.
         compare) OURS=$EMULATED CONFINED=yes bash tests/suites/compare.sh ;;
         crash) OURS=$EMULATED CONFINED=yes bash tests/suites/crash.sh 10 ;;
-        directories) bash tests/arm64/directories.sh "$EMULATED" ;;
-        pages) bash tests/arm64/pages.sh "$IMAGE" "$TARBALL/bin/ringbolt-bench" ;;
+        directories) bash tests/suites/arm64/directories.sh "$EMULATED" ;;
+        pages) bash tests/suites/arm64/pages.sh "$IMAGE" "$TARBALL/bin/ringbolt-bench" ;;
     esac
 done

@@ -12,7 +12,7 @@ BENCH=${BIN_DIR:-$TOOLS}/ringbolt-bench
 OUR_SERVER=$BIN
 ENDPOINT=127.0.0.1:$CLIENT_PORT
 REPORT=$WORK/report.json
-source tests/lib/running.sh
+source tests/suites/bench/running.sh
 
 ended() { # ended EXPECTED ACTUAL: checks an exit code
     [ "$2" = "$1" ] || fail "exit code $2 instead of $1: $(tail -n 20 "$WORK/out")"

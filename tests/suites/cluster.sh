@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Clusters as an operator sees them: bootstrap, membership, recovery and bad input (tests/cluster).
+# Clusters as an operator sees them: bootstrap, membership, recovery and bad input (tests/suites/cluster).
 #   cluster.sh [SCENARIO...]   default: all. Those of ETCD_SCENARIOS also pass with OURS set to etcd.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24100}
@@ -36,13 +36,13 @@ if [ $# = 1 ]; then
     source tests/lib/members.sh
     source tests/lib/pki.sh
     source tests/lib/secured.sh
-    source tests/cluster/bootstrap.sh
-    source tests/cluster/membership.sh
-    source tests/cluster/keyspaces.sh
-    source tests/cluster/recovery.sh
-    source tests/cluster/badinput.sh
-    source tests/cluster/accidents.sh
-    source tests/cluster/sick.sh
+    source tests/suites/cluster/bootstrap.sh
+    source tests/suites/cluster/membership.sh
+    source tests/suites/cluster/keyspaces.sh
+    source tests/suites/cluster/recovery.sh
+    source tests/suites/cluster/badinput.sh
+    source tests/suites/cluster/accidents.sh
+    source tests/suites/cluster/sick.sh
     [[ " ${TLS_SCENARIOS[*]} " != *" $1 "* ]] || use_mutual_tls
     if [[ " ${RELAYED_SCENARIOS[*]} " == *" $1 "* ]]; then
         RINGBOLT_SHARDS=4 "scenario_$1"
@@ -54,7 +54,7 @@ if [ $# = 1 ]; then
 fi
 
 # The files share one namespace, in which a later definition replaces an earlier one.
-twice=$(grep -ho '^[a-z0-9_]*()' tests/cluster/*.sh tests/suites/lib.sh tests/lib/{members,pki,secured}.sh | sort | uniq -d)
+twice=$(grep -ho '^[a-z0-9_]*()' tests/suites/cluster/*.sh tests/suites/lib.sh tests/lib/{members,pki,secured}.sh | sort | uniq -d)
 [ -z "$twice" ] || fail "defined twice: $twice"
 
 [ $# = 0 ] || SCENARIOS=("$@")

@@ -23,5 +23,5 @@ play "$@" || play "$@" # a moment without an answer may be the machine's; a diff
 start="--name default --data-dir {data} --listen-client-urls {tcp},{unix} --advertise-client-urls {tcp} \
 --listen-peer-urls {peer} --initial-advertise-peer-urls http://localhost:2380 \
 --initial-cluster default=http://localhost:2380 --fsync memory"
-check() { play --ours-args="$start" tests/compare/long.txt; }
+check() { play --ours-args="$start" tests/suites/compare/long.txt; }
 [ $# -gt 0 ] || is_quick || [ -n "${CONFINED:-}" ] || check || check || check

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Clusters of etcd and Ringbolt members must compute one state, whichever member takes a request.
-# Random requests (tests/go/differential.go) and the cases of tests/compare go through both kinds.
+# Random requests (tests/go/differential.go) and the cases of tests/suites/compare go through both kinds.
 #   [RELEASES="3.6 3.7.0"] [SEED=N] [REQUESTS=N] differential.sh [PART...]
 set -euo pipefail
 # Members beside etcd always sync their log, which is quick in memory.
@@ -69,7 +69,7 @@ write_front() { # write_front SIDE PORT M1_BINARY M2_BINARY: $WORK/SIDE/etcd sta
     rm -rf "${WORK:?}/$1"
     mkdir "$WORK/$1"
     printf '#!/usr/bin/env bash\nexec env %s "$@"\n' "$(printf '%q ' ETCD="$ETCD" \
-        CLIENT="$WORK/client" CLIENT_PORT="$2" bash tests/lib/front.sh "$WORK/$1" "$3" "$4")" \
+        CLIENT="$WORK/client" CLIENT_PORT="$2" bash tests/suites/differential/front.sh "$WORK/$1" "$3" "$4")" \
         >"$WORK/$1/etcd"
     chmod +x "$WORK/$1/etcd"
     ln -s "$ETCDCTL" "$WORK/$1/etcdctl"
@@ -82,7 +82,7 @@ play() { # play CASE M1_BINARY M2_BINARY: the responses must be those of three e
     [ "$2" = "$ETCD" ] || model=$PEERS_DIR/bin/etcd # Ringbolt responds as 3.7 beside any release
     ETCD=$model write_front theirs $((CLIENT_PORT + 10)) "$model" "$model"
     write_front ours "$CLIENT_PORT" "$2" "$3"
-    printf '/%s/s/.*//\n' "${left_out[@]}" | sed -f - "tests/compare/$1.txt" >"$WORK/$1.txt"
+    printf '/%s/s/.*//\n' "${left_out[@]}" | sed -f - "tests/suites/compare/$1.txt" >"$WORK/$1.txt"
     "$TOOLS/harness" compare --peers "$WORK/theirs" --ours "$WORK/ours/etcd" "$WORK/$1.txt" |
         sed '$d' || status=$?
     for side in theirs ours; do

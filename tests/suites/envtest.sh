@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # controller-runtime's envtest starts the store that TEST_ASSET_ETCD names, with its own flags, serves
-# a CRD from it and stops it: first etcd, then this server. tests/envtest has the scenario.
+# a CRD from it and stops it: first etcd, then this server. tests/suites/envtest has the scenario.
 set -euo pipefail
 source tests/suites/lib.sh
 source tests/lib/conda.sh
@@ -12,7 +12,7 @@ if [ ! -x "$TEST_ASSET_KUBE_APISERVER" ]; then
     from_conda kube kube-apiserver "${KUBE_PACKAGES[@]}"
     TEST_ASSET_KUBE_APISERVER=$PEERS_DIR/kube/bin/kube-apiserver
 fi
-(cd tests/envtest && go build -o "$WORK/envtest" .)
+(cd tests/suites/envtest && go build -o "$WORK/envtest" .)
 
 run_on() { # run_on STORE: leaves its log in $WORK/store.log
     local FAILURE_LOG=$WORK/envtest.log

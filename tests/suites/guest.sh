@@ -6,22 +6,23 @@ set -euo pipefail
 source tests/suites/lib.sh
 source tests/lib/parts.sh
 source tests/lib/releases.sh
-source tests/guest/driver.sh
+source tests/lib/guest/driver.sh
 
 ALL_PARTS=(containers service upgrade move)
 declare -A COMMIT_OF=([0.1.0]=0ca2a47 [0.2.0]=5cf7235 [0.3.0]=adc0632 [0.4.0]=0016f2f)
 
 run_steps() { # run_steps PART STEP...
     local step
-    send_to_guest /root/tests/guest tests/guest/systemd
+    send_to_guest /root/tests/suites/guest tests/suites/guest/systemd
     send_to_guest /root/target/package "$PACKAGES"/*_amd64.deb
-    for step in prepare_guest "${@:2}"; do run_step "$step" "tests/guest/systemd/$1.sh"; done
+    for step in prepare_guest "${@:2}"; do run_step "$step" "tests/suites/guest/systemd/$1.sh"; done
 }
 
 check_containers() {
     local step
     build_client
-    send_to_guest /root "$PACKAGES"/ringbolt-*-x86_64.oci.tar tests/guest/{containers.sh,containerd.toml}
+    send_to_guest /root "$PACKAGES"/ringbolt-*-x86_64.oci.tar tests/suites/guest/containers.sh \
+        tests/lib/guest/containerd.toml
     send_to_guest /usr/local/bin "$WORK/client"
     for step in import_image back_up_to_s3 fill_the_memory_limit restart_when_full clear_nospace; do
         run_step $step containers.sh

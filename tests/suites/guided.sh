@@ -19,7 +19,7 @@ build() { # build FOLDER RUSTFLAGS
         cargo build -q --release --locked --workspace --bin=ringbolt --target "$HOST" --target-dir "$PLACE/$1"
 }
 
-train() { OURS=$1 bash tests/suites/training.sh; } # train SERVER
+train() { OURS=$1 bash tests/suites/guided/training.sh; } # train SERVER
 
 [[ $PLACE != *[[:space:]]* ]] || skip "RUSTFLAGS cannot name a path with a space: $PLACE"
 [ -x "$PROFDATA" ] || rustup component add llvm-tools || true

@@ -5,7 +5,7 @@
 set -euo pipefail
 source tests/suites/lib.sh
 source tests/lib/conda.sh
-source tests/monitoring/prometheus.sh
+source tests/suites/monitoring/prometheus.sh
 need openssl curl jq unshare
 find_prometheus
 if [ -z "${HAS_OWN_HOSTS:-}" ]; then
@@ -20,8 +20,8 @@ ETCDCTL=$PEERS_DIR/bin/etcdctl
 source tests/suites/kube.sh
 source tests/lib/members.sh
 source tests/lib/manual.sh
-source tests/helm/values.sh
-source tests/helm/releases.sh
+source tests/suites/helm/values.sh
+source tests/suites/helm/releases.sh
 
 PROGRAMS=$PEERS_DIR/kube/bin
 KUBECTL=$PROGRAMS/kubectl

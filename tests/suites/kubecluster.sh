@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Whole kubeadm clusters with the image as their etcd, in Debian 12 guests under qemu, by the manual's
-# own blocks. Each part has its own cluster, and the steps are in tests/guest/cluster.
+# own blocks. Each part has its own cluster, and the steps are in tests/suites/kubecluster/cluster.
 #   kubecluster.sh [PART...]
 #       new     begins on Ringbolt: a Deployment, a reboot, a snapshot and its restore; then the Helm chart
 #       moved   begins on etcd and moves in: an upgrade, a rollback, a restore; a second node joins and is reset
@@ -8,11 +8,11 @@
 set -euo pipefail
 source tests/suites/lib.sh
 source tests/lib/parts.sh
-source tests/guest/nodes.sh
+source tests/suites/kubecluster/nodes.sh
 
 ALL_PARTS=(new moved)
 
-on_node() { # on_node 1|2 FILE STEP...: functions of tests/guest/cluster/FILE.sh
+on_node() { # on_node 1|2 FILE STEP...: functions of tests/suites/kubecluster/cluster/FILE.sh
     local GUEST=$WORK/node$1 step
     for step in "${@:3}"; do run_step "$step" "cluster/$2.sh"; done
 }
@@ -22,7 +22,7 @@ start_node() { # start_node 1|2 [IMAGE...]
     boot_node "$1"
     send_manual
     send_to_guest /usr "$WORK/share"
-    send_to_guest /root tests/guest/cluster "$PACKAGES"/ringbolt-*-x86_64.oci.tar "${@:2}"
+    send_to_guest /root tests/suites/kubecluster/cluster "$PACKAGES"/ringbolt-*-x86_64.oci.tar "${@:2}"
     run_step prepare_node cluster/lib.sh
 }
 

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Kubernetes 1.38's storage layer and watch cache never return a stale object after a write through
 # another member: first on three etcd members, then on three of this server. The reads go to a
-# follower. tests/kubestorage has the scenario, and prints the latency of the gets without judging it.
+# follower. tests/suites/kubestorage has the scenario, and prints the latency of the gets without judging it.
 # With TRACE_DIR, every message between the library and each store is saved there.
 # FEATURE_GATES takes the place of kube-apiserver's flag, and ROUNDS is the number of gets per client.
 set -euo pipefail
@@ -10,7 +10,7 @@ peers etcd
 source tests/lib/members.sh
 need go
 
-(cd tests/kubestorage && go build -o "$WORK/kubestorage" .)
+(cd tests/suites/kubestorage && go build -o "$WORK/kubestorage" .)
 
 run_on() { # run_on NAME PROGRAM
     local BIN=$2 FAILURE_LOG=$WORK/kubestorage.log

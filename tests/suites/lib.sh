@@ -3,7 +3,7 @@
 # A suite sources this from the root of the tree. Everything it starts ends with it.
 
 source tests/suites/needs.sh
-source tests/suites/tier.sh
+source tests/lib/tier.sh
 
 BIN=${OURS:-$PWD/target/server/ringbolt}
 export ADMIN=${ADMIN:-$PWD/target/server/ringbolt-admin}

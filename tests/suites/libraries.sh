@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Client libraries of four languages, with mutual TLS and a password (tests/clients), and Vault,
+# Client libraries of four languages, with mutual TLS and a password (tests/suites/libraries), and Vault,
 # Traefik and CoreDNS through killed leaders. Each scenario runs against etcd first, which shows that
 # the scenario itself is right.
 #   libraries.sh [LIBRARY | PROGRAM]...   default: all
@@ -11,7 +11,7 @@ peers etcd
 source tests/lib/members.sh
 source tests/lib/pki.sh
 source tests/lib/secured.sh
-source tests/clients/install.sh
+source tests/lib/clients.sh
 
 LIBRARIES=(python-etcd3 python-etcd3gw node-etcd3 jetcd etcd-client)
 PROGRAMS=(vault traefik coredns)
@@ -30,10 +30,10 @@ install_library() {
 run_scenario() {
     local command certificate=client
     case $1 in
-        python-etcd3) command=("$VENV/bin/python" tests/clients/python/etcd3_scenario.py) ;;
-        python-etcd3gw) command=("$VENV/bin/python" tests/clients/python/etcd3gw_scenario.py) certificate=gateway-client ;;
-        node-etcd3) command=(node tests/clients/node/scenario.js) ;;
-        jetcd) command=(java tests/clients/java/scenario/Scenario.java) ;;
+        python-etcd3) command=("$VENV/bin/python" tests/suites/libraries/python/etcd3_scenario.py) ;;
+        python-etcd3gw) command=("$VENV/bin/python" tests/suites/libraries/python/etcd3gw_scenario.py) certificate=gateway-client ;;
+        node-etcd3) command=(node tests/suites/libraries/node/scenario.js) ;;
+        jetcd) command=(java tests/suites/libraries/java/scenario/Scenario.java) ;;
         etcd-client) command=("$CLIENTS/rust/target/debug/etcd-client-scenario") ;;
     esac
     SERVER_PORT=$((CLIENT_PORT + 2)) CA_FILE=$PKI/ca.crt CERT_FILE=$PKI/$certificate.crt KEY_FILE=$PKI/$certificate.key \
@@ -60,7 +60,7 @@ run_scenarios() { # run_scenarios TITLE: against $BIN
 
 run_program() { # false if this machine cannot get it
     local status=0
-    CLIENT_PORT=$CLIENT_PORT bash "tests/clients/programs/$1.sh" >"$WORK/output" 2>&1 || status=$?
+    CLIENT_PORT=$CLIENT_PORT bash "tests/suites/libraries/programs/$1.sh" >"$WORK/output" 2>&1 || status=$?
     [ $status != 77 ] || { MISSING=$(sed -n 's/^skipped: //p' "$WORK/output"); return 1; }
     cat "$WORK/output"
     [ $status = 0 ] || failed+=("$1;")

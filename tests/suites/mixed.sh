@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Ringbolt members in a running cluster of the real etcd: the move there and back under load, faults
-# and snapshots at each mixture, finishing, refusals and bad input (tests/mixed).
+# and snapshots at each mixture, finishing, refusals and bad input (tests/suites/mixed).
 #   mixed.sh [PART[-RELEASE][-tls]...]   by default with the newest etcd 3.7, and in plaintext
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-25320}
@@ -25,12 +25,12 @@ fi
 source tests/lib/members.sh
 source tests/lib/pki.sh
 source tests/lib/secured.sh
-source tests/mixed/members.sh
-source tests/mixed/moves.sh
-source tests/mixed/guards.sh
-source tests/mixed/strangers.sh
-source tests/mixed/canary.sh
-source tests/mixed/proofs.sh
+source tests/suites/mixed/members.sh
+source tests/suites/mixed/moves.sh
+source tests/suites/mixed/guards.sh
+source tests/suites/mixed/strangers.sh
+source tests/suites/mixed/canary.sh
+source tests/suites/mixed/proofs.sh
 
 [ "$(type -t "part_${1%%-*}")" = function ] ||
     fail "no part $1; there are: $(compgen -A function part_ | cut -c6- | xargs)"

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Checks every state of tests/model/shortcuts.pml within small bounds, and that Spin finds a
+# Checks every state of tests/suites/model/shortcuts.pml within small bounds, and that Spin finds a
 # violation when a rule is broken. It takes ten minutes and 4 GB of memory.
 set -euo pipefail
 source tests/suites/lib.sh
 need spin gcc
 
-MODEL=$PWD/tests/model/shortcuts.pml
+MODEL=$PWD/tests/suites/model/shortcuts.pml
 
 # check EXPECTED MEMBERS TERMS ENTRIES OLD NEW LOSSES [BUG]
 check() (

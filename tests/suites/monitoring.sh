@@ -10,7 +10,7 @@ peers etcd
 source tests/lib/members.sh
 source tests/lib/pki.sh
 source tests/lib/secured.sh
-source tests/monitoring/counts.sh
+source tests/suites/monitoring/counts.sh
 
 RULES=server/packaging/monitoring/alerts.yaml
 DASHBOARD=server/packaging/monitoring/dashboard.json
@@ -107,13 +107,13 @@ check_names() { # some series exist only under an alarm
     local missing ours
     wait_for "$PATIENCE" "a NOSPACE alarm" fill_quota
     scrape 1 2 | sed -E '/^#/d; s/ [^ ]+$//; s/="([^"\\]|\\.)*"//g' | sort -u >"$WORK/served"
-    missing=$(grep -v '^#' tests/monitoring/stock.txt | grep -vxFf "$WORK/served" || true)
+    missing=$(grep -v '^#' tests/suites/monitoring/stock.txt | grep -vxFf "$WORK/served" || true)
     [ -z "$missing" ] || fail "etcd's dashboards need: $missing"
     ours=$({ cat $RULES; jq -r '.. | .expr?, .query? | strings' $DASHBOARD; } |
         grep -oE '\b(etcd|grpc_server|os|process|ringbolt)_[a-z_]+' | grep -v ^ringbolt_backup_ | sort -u)
     missing=$(grep -vxFf <(cut -d '{' -f 1 "$WORK/served") <<<"$ours" || true)
     [ -z "$missing" ] || fail "our dashboard or rules need: $missing"
-    echo "served: $(grep -vc '^#' tests/monitoring/stock.txt) stock series, $(wc -l <<<"$ours") metrics of our files"
+    echo "served: $(grep -vc '^#' tests/suites/monitoring/stock.txt) stock series, $(wc -l <<<"$ours") metrics of our files"
 }
 
 PEERS_OVER=tcp check_counts
@@ -125,7 +125,7 @@ echo "the counters follow their events, and the expiry follows a renewed certifi
 if is_quick; then
     check_names
 else
-    source tests/monitoring/prometheus.sh
+    source tests/suites/monitoring/prometheus.sh
     find_prometheus
     check_rules
     start_prometheus

@@ -2,7 +2,7 @@
 # Builds the tarball and the .deb, installs each into a private root, and serves etcdctl with the
 # unit's own command line and the sample configuration. Needs no root and changes nothing outside
 # the work directory. BIN_DIR names programs that are already built; see server/packaging/build.sh.
-# In tests/package, image.sh checks the container image, static.sh the static tarball, release.sh the
+# In tests/suites/package, image.sh checks the container image, static.sh the static tarball, release.sh the
 # workflows and the assembly of a release, and without-go.sh a machine without Go.
 set -euo pipefail
 source tests/suites/lib.sh
@@ -201,7 +201,7 @@ check_deb() {
     [ ! -e "$root/etc/systemd" ] || fail "the service was enabled"
     check_service "$root" /usr $config
 
-    CLIENT_PORT=$CLIENT_PORT bash tests/package/services.sh "$root"
+    CLIENT_PORT=$CLIENT_PORT bash tests/suites/package/services.sh "$root"
 
     cp "$root$config" "$WORK/edited"
     private_dpkg "$root" --install "$deb"
@@ -239,15 +239,15 @@ else
     not_checked "the .deb: dpkg is missing"
 fi
 if compgen -G "$OUT/*.oci.tar" >/dev/null; then
-    CLIENT_PORT=$CLIENT_PORT bash tests/package/image.sh "$OUT"/*.oci.tar \
+    CLIENT_PORT=$CLIENT_PORT bash tests/suites/package/image.sh "$OUT"/*.oci.tar \
         "$WORK"/ringbolt-*/share/doc/ringbolt/examples/static-pod.yaml
-    if is_quick; then bash tests/package/without-go.sh; else bash tests/package/without-go.sh "$OUT"; fi
+    if is_quick; then bash tests/suites/package/without-go.sh; else bash tests/suites/package/without-go.sh "$OUT"; fi
 else
     not_checked "the image: the licences of its libraries are not known"
 fi
 if compgen -G "$OUT/*-static.tar.gz" >/dev/null; then
-    bash tests/package/static.sh "$OUT"/*-static.tar.gz
-    if compgen -G "$OUT/*.deb" >/dev/null; then bash tests/package/release.sh "$OUT"; fi
+    bash tests/suites/package/static.sh "$OUT"/*-static.tar.gz
+    if compgen -G "$OUT/*.deb" >/dev/null; then bash tests/suites/package/release.sh "$OUT"; fi
 elif [ -z "${OURS:-}$GIVEN_BIN_DIR" ] && has dpkg && [[ $(cc -print-file-name=libc.a) == /* ]]; then
     fail "no static tarball was built, although this machine has a static glibc"
 else
@@ -259,5 +259,5 @@ if ! is_quick; then
     echo "a second run gives the same bytes"
     # Otherwise only a release would notice that the benchmark no longer takes these commands.
     tree=$(echo "$WORK"/ringbolt-*/bin)
-    OURS=$tree/ringbolt BENCH=$tree/ringbolt-bench bash tests/suites/training.sh || [ $? = 77 ]
+    OURS=$tree/ringbolt BENCH=$tree/ringbolt-bench bash tests/suites/guided/training.sh || [ $? = 77 ]
 fi

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # The status page in headless Chromium: on a single member, and on a cluster under load through the
 # kill of its leader, the loss of its quorum, and the death and return of the member itself.
-# This script operates the servers, and tests/page/steps.js checks what the page shows.
+# This script operates the servers, and tests/suites/page/steps.js checks what the page shows.
 # With PICTURES=DIRECTORY, it waits until the plots are filled and saves a screenshot of each state.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-27340}
@@ -9,7 +9,7 @@ source tests/suites/lib.sh
 need chromium curl
 peers etcd
 source tests/lib/members.sh
-source tests/clients/install.sh
+source tests/lib/clients.sh
 use_page_tools || skip "$MISSING"
 
 WRITES=100 READS=200 WATCHERS=3
@@ -18,7 +18,7 @@ HOSTILE_NAME_SHOWN='<img src=x onerror=alert(1)>"}\n\u{202e}&amp;'
 METRICS_URL=http://127.0.0.1:$CLIENT_PORT
 
 # Chromium ends when this process does, because it is controlled through a pipe.
-coproc BROWSER { TMPDIR=$WORK PATIENCE=$PATIENCE exec node tests/page/steps.js "$(command -v chromium)"; }
+coproc BROWSER { TMPDIR=$WORK PATIENCE=$PATIENCE exec node tests/suites/page/steps.js "$(command -v chromium)"; }
 
 browser() { # browser STEP [ARGUMENT...]
     local IFS=$'\t' reply=
@@ -62,7 +62,7 @@ cluster_under_load() {
     launch 3
     await_ready 1 2 3
     make_leader 3 1 2 3
-    node tests/page/load.js "$(client_url 1)" $WRITES $READS $WATCHERS &
+    node tests/suites/page/load.js "$(client_url 1)" $WRITES $READS $WATCHERS &
     local load=$!
     browser open "$METRICS_URL/ui"
     browser healthy m3 "$(id_of 1 1)|$(id_of 1 2)|$(id_of 1 3)"

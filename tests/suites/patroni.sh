@@ -12,7 +12,7 @@ peers etcd
 source tests/lib/members.sh
 source tests/lib/pki.sh
 source tests/lib/secured.sh
-source tests/clients/install.sh
+source tests/lib/clients.sh
 use_python patroni
 
 NODES=$WORK/nodes

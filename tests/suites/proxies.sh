@@ -11,7 +11,7 @@ peers etcd
 need go
 (cd tests/go && go build -o "$WORK/uploads" ./uploads)
 
-CLIENT_PORT=$CLIENT_PORT bash tests/clients/programs/grpc-proxy.sh
+CLIENT_PORT=$CLIENT_PORT bash tests/suites/proxies/grpc-proxy.sh
 
 declare -A PORT_OF=([haproxy]=$((CLIENT_PORT + 2)) [nginx]=$((CLIENT_PORT + 3)))
 

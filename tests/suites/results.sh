@@ -140,7 +140,7 @@ part_first-minute() {
     compare --members 3 kube --values similar --nodes 5000 --pods 5000 --events 10000 --duration 60s --full-list-interval 0
 }
 
-source tests/lib/tables.sh
+source tests/suites/results/tables.sh
 
 for part in "$@"; do
     [[ " ${PARTS[*]} tables " == *" $part "* ]] || fail "there is no part $part; choose from: ${PARTS[*]} tables"

@@ -252,7 +252,7 @@ part_random() {
     is_quick || rounds=1000
     FLAGS+=(--unsafe-no-fsync)
     start_cluster 1
-    python3 tests/revert/exit_status.py "$ADMIN" "$ETCDCTL" "$(client_url 1)" "$WORK" "${SEED:-1}" $rounds
+    python3 tests/suites/revert/exit_status.py "$ADMIN" "$ETCDCTL" "$(client_url 1)" "$WORK" "${SEED:-1}" $rounds
 }
 
 deployment() { # deployment SPEC STATUS

@@ -33,7 +33,7 @@ build_client
 source tests/lib/members.sh
 source tests/lib/traffic.sh
 source tests/lib/releases.sh
-source tests/cluster/recovery.sh
+source tests/suites/cluster/recovery.sh
 
 history_of() { must curl -fsS "$(client_url "$1")/metrics" | grep '^ringbolt_history_info'; }
 

@@ -30,7 +30,7 @@ stop_server
 "$WORK/client" crash -server "$BIN" -rounds 10 -unix
 export OURS=$BIN CONFINED=yes
 # What it answers was compared already; the other engine could only change what comes and goes.
-bash tests/suites/compare.sh tests/compare/watch.txt tests/compare/restart.txt
+bash tests/suites/compare.sh tests/suites/compare/watch.txt tests/suites/compare/restart.txt
 bash tests/suites/badinput.sh
 bash tests/suites/keyspaces.sh
 bash tests/suites/controlplane.sh safe-unix

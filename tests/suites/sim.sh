@@ -3,7 +3,7 @@
 # minutes of random runs on two threads: the seeds from 2000 on in their order, as many of them as
 # the machine begins in that time. For longer: target/release/harness sim --hours 500
 set -euo pipefail
-source tests/suites/tier.sh
+source tests/lib/tier.sh
 minutes="${SIM_MINUTES:-10}"
 build_tools harness
 sim="$TOOLS/harness sim"

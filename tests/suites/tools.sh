@@ -2,7 +2,7 @@
 # The unit tests of the three tools and the test programs, and the examples in doc comments.
 # In the quick tier, also that `./x run` and the tools' commands run the tested build.
 set -euo pipefail
-source tests/suites/cargo.sh
+source tests/lib/cargo.sh
 run_cargo_tests --bins
 test_cargo test --doc
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Distributed tracing, at a receiver built from OpenTelemetry's Go packages (tests/otlp): the same
+# Distributed tracing, at a receiver built from OpenTelemetry's Go packages (tests/suites/tracing): the same
 # calls give etcd's spans, and a real kube-apiserver's trace has ours as its children.
 set -euo pipefail
 source tests/suites/lib.sh
@@ -9,7 +9,7 @@ need curl jq openssl
 peers etcd
 need go
 [ -x "$PROGRAMS/kube-apiserver" ] || use_released_kubernetes
-(cd tests/otlp && go build -o "$WORK/otlp" .)
+(cd tests/suites/tracing && go build -o "$WORK/otlp" .)
 
 URL=http://127.0.0.1:$CLIENT_PORT
 COLLECTOR=127.0.0.1:$((CLIENT_PORT + 2))

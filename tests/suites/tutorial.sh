@@ -19,8 +19,8 @@ fi
 
 TREE=$WORK/tree
 mkdir -p "$TREE/target/debug" "$WORK"/{path,tmp,home/.cache}
-cp --parents x Cargo.toml server/local-cluster.sh tests/lib/conda.sh \
-    tests/suites/{x,needs,tier,lanes,resume,peers}.sh "$TREE"
+cp --parents x Cargo.toml server/local-cluster.sh tests/lib/{conda,tier,lanes,resume}.sh \
+    tests/suites/{x,needs,peers}.sh "$TREE"
 cp "$BIN" "$TREE/target/debug/ringbolt"
 cp "$TOOLS/ringbolt-bench" "$TREE/target/debug"
 ln -s "$PEERS_DIR" "$WORK/home/.cache/ringbolt-peers"
@@ -29,4 +29,4 @@ printf '#!/bin/sh\n[ "$1" != --version ] || echo cargo 999.0\n' | install /dev/s
 
 env -i -C "$TREE" HOME="$WORK/home" TMPDIR="$WORK/tmp" PATH="$WORK/path:$PATH:/usr/sbin:/sbin" TERM=xterm \
     "${NAMESPACES[@]}" sh -c 'ip link set lo up && "$@"' sh \
-    "$(python_program)" "$PWD/tests/tutorial/follow.py" "$PWD/docs/tutorial.md" "${skipped[@]}"
+    "$(python_program)" "$PWD/tests/suites/tutorial/follow.py" "$PWD/docs/tutorial.md" "${skipped[@]}"

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
 # The unit, model and golden tests of every library, with short runs of the simulation.
 set -euo pipefail
-source tests/suites/cargo.sh
+source tests/lib/cargo.sh
 run_cargo_tests --lib

@@ -14,7 +14,7 @@ source tests/lib/pki.sh
 source tests/lib/secured.sh
 source tests/lib/traffic.sh
 source tests/lib/releases.sh
-source tests/cluster/recovery.sh
+source tests/suites/cluster/recovery.sh
 
 OLD_COMMIT=f6a86475e12b97d9c70448e5b9f80ca9e94dee66
 PEER_SCHEMES=([1]=http http http)

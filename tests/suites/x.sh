@@ -3,9 +3,9 @@
 set -euo pipefail
 
 source tests/suites/needs.sh
-source tests/suites/tier.sh
-source tests/suites/lanes.sh
-source tests/suites/resume.sh
+source tests/lib/tier.sh
+source tests/lib/lanes.sh
+source tests/lib/resume.sh
 
 SUITES=(unit integration slow tools lint runner sim model planted compare client compat package install h2spec hostile badinput corruption fuzz crash
     admin cluster failover tls monitoring page tutorial load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
@@ -182,7 +182,7 @@ run_suite() { # run_suite NAME: its output in a file, one line here
 
 list_unchecked() {
     echo "not checked: etcd and its clients beside Ringbolt, the three tools, the packages, longer simulations,"
-    echo "    and the tests of tests/suites/slow-tests.txt"
+    echo "    and the tests of tests/suites/slow/tests.txt"
     echo "    ./x test ci    runs those ${#CI_SUITES[@]} suites. It needs Go, Python and Node.js, and as root it installs the rest"
     echo "    ./x test all   runs all ${#SUITES[@]} at full length, also with Kubernetes and power cuts"
 }

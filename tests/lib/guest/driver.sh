@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # What the suites with guests share on the host: the packages, and running a step. Sourced after lib.sh.
-source tests/guest/machine.sh
+source tests/lib/guest/machine.sh
 
 check_parts() { # check_parts PART...: each is in ALL_PARTS
     local part
@@ -28,7 +28,7 @@ build_packages() { # sets PACKAGES
 }
 
 send_manual() { # and what every step needs
-    send_to_guest /root tests/guest/steps.sh tests/lib/manual.sh
+    send_to_guest /root tests/lib/guest/steps.sh tests/lib/manual.sh
     send_to_guest /root/docs docs/manual
 }
 

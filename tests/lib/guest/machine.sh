@@ -7,7 +7,7 @@ GUEST=${GUEST:-$WORK/guest}
 GUEST_MEMORY_MIB=${GUEST_MEMORY_MIB:-2048}
 GUEST_PATIENCE=${GUEST_PATIENCE:-1200} # seconds for one step, on a very busy host
 GUEST_CLOCK_LAG=1                      # how many times slower than the host's its clock may run
-GUEST_ROOT=${GUEST_ROOT:-$PEERS_DIR/guest-$(cat tests/guest/{root,agent}.sh | sha256sum | cut -c 1-12)}
+GUEST_ROOT=${GUEST_ROOT:-$PEERS_DIR/guest-$(cat tests/lib/guest/{root,agent}.sh | sha256sum | cut -c 1-12)}
 
 debian_mirror() {
     # shellcheck disable=SC2016 # a field of apt's
@@ -28,7 +28,7 @@ build_guest_root() { # unless it is cached
         [ -n "$mirror" ] || skip "apt knows no Debian mirror: on Debian, run apt-get update"
         rm -rf --one-file-system "$GUEST_ROOT.part"
         # The namespace ends debootstrap's mounts, even if it is killed.
-        unshare --mount bash tests/guest/root.sh "$mirror" "$GUEST_ROOT.part" >"$WORK/root.log" 2>&1 ||
+        unshare --mount bash tests/lib/guest/root.sh "$mirror" "$GUEST_ROOT.part" >"$WORK/root.log" 2>&1 ||
             fail "building the guest: $(tail "$WORK/root.log")"
         mv "$GUEST_ROOT.part" "$GUEST_ROOT"
     fi

@@ -33,7 +33,7 @@ configure_system() {
     echo guest >"$ROOT/etc/hostname"
     echo '127.0.0.1 localhost guest' >"$ROOT/etc/hosts"
     : >"$ROOT/etc/resolv.conf"
-    install tests/guest/agent.sh "$ROOT/usr/local/sbin/guest-agent"
+    install tests/lib/guest/agent.sh "$ROOT/usr/local/sbin/guest-agent"
     cat >"$ROOT/etc/systemd/system/guest-agent.service" <<'UNIT'
 [Service]
 ExecStart=/usr/local/sbin/guest-agent

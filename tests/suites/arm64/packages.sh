@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds, unpacks and checks the packages for arm64. Sourced by the suite `arm64`.
 
-source tests/package/etcd-tools.sh
+source tests/suites/package/etcd-tools.sh
 
 OUT=$WORK/out
 TARBALL=$WORK/tarball DEB=$WORK/deb IMAGE=$WORK/image # their files
@@ -12,7 +12,7 @@ QEMU_USER=(qemu-aarch64 -cpu cortex-a53)
 build_packages() (
     if [ -z "${ARM64_BIN_DIR:-}" ] &&
         [ ! -d "$("${RUSTC:-rustc}" --print target-libdir --target aarch64-unknown-linux-gnu)" ]; then
-        bash tests/arm64/debian.sh rust
+        bash tests/suites/arm64/debian.sh rust
         export RUSTC=$PEERS_DIR/arm64/rust/rustc
     fi
     # In a directory of its own, this long build holds no lock that another suite waits for.

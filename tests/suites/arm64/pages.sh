@@ -5,7 +5,7 @@
 #   pages.sh IMAGE_FOLDER BENCHMARK
 set -euo pipefail
 source tests/suites/lib.sh
-bash tests/arm64/debian.sh guest
+bash tests/suites/arm64/debian.sh guest
 
 DEBIAN=$PEERS_DIR/arm64/guest ROOT=$WORK/root
 MODULES=(virtio_blk crc16 crc32c_generic mbcache jbd2 ext4) # each after those that it needs
@@ -14,7 +14,7 @@ cp -a "$1" "$ROOT"
 install "$2" "$ROOT/usr/local/bin"
 install -D "$(find "$DEBIAN" -path '*/bin/busybox')" "$ROOT/bin/busybox"
 ln -s busybox "$ROOT/bin/sh"
-install tests/arm64/init.sh "$ROOT/init"
+install tests/suites/arm64/init.sh "$ROOT/init"
 mkdir "$ROOT/modules"
 for i in "${!MODULES[@]}"; do
     # A module that is not found is built into the kernel.

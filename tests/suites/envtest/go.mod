@@ -1,4 +1,4 @@
-module ringbolt/tests/envtest
+module ringbolt/tests/suites/envtest
 
 go 1.27.0
 

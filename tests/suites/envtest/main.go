@@ -34,7 +34,7 @@ func main() {
 func run() (err error) {
 	environment := &envtest.Environment{
 		UseExistingCluster:       new(false),
-		CRDDirectoryPaths:        []string{"tests/envtest/widgets.yaml"},
+		CRDDirectoryPaths:        []string{"tests/suites/envtest/widgets.yaml"},
 		ErrorIfCRDPathMissing:    true,
 		CRDInstallOptions:        envtest.CRDInstallOptions{MaxTime: patience},
 		ControlPlaneStartTimeout: patience,

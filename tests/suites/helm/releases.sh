@@ -127,7 +127,7 @@ check_old_release() {
     upgrade_store
     expect_state existing "after an upgrade from 0.2.0"
     grep -qF 'delete secret sh.helm.release.v1.store.vN' "$WORK/notes" || fail "the notes are: $(cat "$WORK/notes")"
-    upgrade_store --values tests/helm/all-values.yaml
+    upgrade_store --values tests/suites/helm/all-values.yaml
     ! grep -F 0.2.0 "$WORK/notes" || fail "the notes repeat their warning"
     kube delete secret sh.helm.release.v1.store.v1
     fails_with 'no 1 version' helm rollback store 1

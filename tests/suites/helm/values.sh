@@ -46,7 +46,7 @@ check_values() {
         --set podSecurityContext.runAsNonRoot=true,podSecurityContext.seccompProfile.type=RuntimeDefault
     expect_object Deployment/store-backup '.spec.template.spec | .serviceAccountName == "mine" and .securityContext.runAsUser == null'
 
-    render "${SETTINGS[@]}" --values tests/helm/all-values.yaml
+    render "${SETTINGS[@]}" --values tests/suites/helm/all-values.yaml
     jq -se 'all(.metadata.labels | .team == "common" and .["app.kubernetes.io/name"] == "ringbolt")' \
         "$WORK/objects.json" >/dev/null || fail "commonLabels are missing, or replace the chart's"
     expect_pod_values StatefulSet/store member

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Guests that are Kubernetes nodes, linked only to each other. Sourced after lib.sh.
-source tests/guest/driver.sh
+source tests/lib/guest/driver.sh
 source tests/lib/conda.sh
-source tests/guest/images.sh
+source tests/suites/kubecluster/images.sh
 
 GUEST_MEMORY_MIB=3072 GUEST_CLOCK_LAG=5
 KUBE=$PEERS_DIR/kube/bin
@@ -25,7 +25,8 @@ build_node_disk() { # sets NODE_DISK, which is cached
     from_conda coredns coredns coredns=1.8.4
     peers helm
     build_guest_root
-    recipe=$(cat tests/guest/{nodes.sh,images.sh,cluster/disk.sh,containerd.toml} && "$KUBE/kubeadm" version)
+    recipe=$(cat tests/suites/kubecluster/{nodes,images,cluster/disk}.sh tests/lib/guest/containerd.toml &&
+        "$KUBE/kubeadm" version)
     NODE_DISK=$GUEST_ROOT/node-$(sha256sum <<<"$recipe" | cut -c 1-12)
     exec {lock}>"$PEERS_DIR/node.lock"
     flock "$lock"
@@ -34,7 +35,7 @@ build_node_disk() { # sets NODE_DISK, which is cached
         cp --sparse=always "$GUEST_ROOT/disk" "$NODE_DISK.part"
         GUEST_DISK=$NODE_DISK.part GUEST_OVERLAY=off boot_guest
         send_manual
-        send_to_guest /root "$WORK/images" tests/guest/{cluster/disk.sh,containerd.toml}
+        send_to_guest /root "$WORK/images" tests/suites/kubecluster/cluster/disk.sh tests/lib/guest/containerd.toml
         send_to_guest /usr/local/bin "$KUBE"/kube{let,adm,ctl} "$PEERS_DIR/helm/bin/helm"
         run_step install_node disk.sh
         stop_guest

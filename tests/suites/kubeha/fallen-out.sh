@@ -10,7 +10,7 @@ peers etcd
 source tests/lib/members.sh
 source tests/suites/kube.sh
 source tests/lib/objects.sh
-source tests/cluster/sick.sh
+source tests/suites/cluster/sick.sh
 use_released_kubernetes
 
 SINGLE=$((CLIENT_PORT + 11))

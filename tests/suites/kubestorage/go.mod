@@ -1,4 +1,4 @@
-module ringbolt/tests/kubestorage
+module ringbolt/tests/suites/kubestorage
 
 go 1.27.0
 

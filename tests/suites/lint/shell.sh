@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The part of the suite `lint` that runs shellcheck, on all scripts but those in lint-exempt.txt.
+# The part of the suite `lint` that runs shellcheck, on all scripts but those in exempt.txt.
 # A pass holds until a script or shellcheck changes, so CI can run this while the compiler leaves a core idle.
 set -euo pipefail
 
@@ -22,7 +22,7 @@ while IFS= read -r file; do
     if [ -f "$file" ] && IFS= read -r -n 200 line <"$file" && [[ $line =~ ^#!.*[/\ ](ba)?sh$ ]]; then
         scripts+=("$file")
     fi
-done < <(files | grep -vxFf tests/suites/lint-exempt.txt)
+done < <(files | grep -vxFf tests/suites/lint/exempt.txt)
 [ ${#scripts[@]} -gt 0 ] || { echo "no shell script was found: is this a git checkout?" >&2; exit 1; }
 
 current=$(fingerprint)

@@ -1,6 +1,6 @@
 # For `promtool test rules`: each alert fires when it should, and not on a short or harmless event.
 # The series start at the Unix epoch and have one sample a minute.
-rule_files: [../../server/packaging/monitoring/alerts.yaml]
+rule_files: [../../../server/packaging/monitoring/alerts.yaml]
 evaluation_interval: 1m
 tests:
   - name: one member of three stops, then a second

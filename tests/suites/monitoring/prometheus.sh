@@ -20,7 +20,7 @@ find_prometheus() { # unpacks Debian's package, because installing it would star
 
 check_rules() {
     promtool check rules "$RULES"
-    promtool test rules tests/monitoring/alerts-test.yaml
+    promtool test rules tests/suites/monitoring/alerts-test.yaml
 }
 
 start_prometheus() { # with the packaged rules, which fire after two seconds instead of minutes

@@ -11,8 +11,8 @@ peers etcd
 need go
 source tests/lib/members.sh
 source tests/lib/pki.sh
-source tests/package/etcd-tools.sh
-source tests/package/oci.sh
+source tests/suites/package/etcd-tools.sh
+source tests/suites/package/oci.sh
 
 IMAGE=$1 POD=$2
 LAYOUT=$WORK/layout ROOTFS=$WORK/rootfs

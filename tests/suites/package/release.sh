@@ -83,7 +83,7 @@ else
 fi
 
 LAYOUT=$WORK/layout
-source tests/package/oci.sh
+source tests/suites/package/oci.sh
 for arch in x86_64 aarch64; do make_part $arch; done
 assemble >/dev/null
 check_checksums

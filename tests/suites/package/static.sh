@@ -111,7 +111,7 @@ add_modules() {
     [ $status -gt 128 ] || fail "a plain static program does not load the modules; it has ended with $status"
 }
 
-perl tests/package/name-server.pl m2.test m3.test >"$WORK/queries" &
+perl tests/suites/package/name-server.pl m2.test m3.test >"$WORK/queries" &
 wait_for "$PATIENCE" "the name server" grep -q listening "$WORK/queries"
 check_install
 check_clock

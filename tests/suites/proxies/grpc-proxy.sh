@@ -3,7 +3,7 @@
 # only serializable reads, and these are linearizable.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24860}
-source tests/clients/programs/kills.sh
+source tests/lib/kills.sh
 
 EVENTS=$PROGRAM_DIR/events
 

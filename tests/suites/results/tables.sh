@@ -38,7 +38,7 @@ fill_page() { # fill_page PAGE
         name=${BASH_REMATCH[1]}
         read -ra needed <<<"$(parts_of "$name")"
         if is_measured "${needed[@]}"; then
-            reports "${needed[@]}" | jq -rs --arg text "$name" --arg commit "$COMMIT" -f tests/lib/tables.jq
+            reports "${needed[@]}" | jq -rs --arg text "$name" --arg commit "$COMMIT" -f tests/suites/results/tables.jq
             echo
             is_generated=1
         else

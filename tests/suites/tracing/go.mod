@@ -1,4 +1,4 @@
-module ringbolt/tests/otlp
+module ringbolt/tests/suites/tracing
 
 go 1.27.0
 

@@ -1,4 +1,4 @@
-//! `compare`: runs the case files in `tests/compare` against a real etcd and another server, and
+//! `compare`: runs the case files in `tests/suites/compare` against a real etcd and another server, and
 //! reports every difference that a client can see.
 //!
 //! ```text
@@ -40,7 +40,7 @@ pub(crate) struct Options {
     /// Path of an etcdctl 3.4; all cases are run a second time with it.
     #[arg(long)]
     etcdctl34: Option<PathBuf>,
-    /// Case files to run; defaults to all files in `tests/compare`.
+    /// Case files to run; defaults to all files in `tests/suites/compare`.
     cases: Vec<PathBuf>,
     /// Also run the slow cases.
     #[arg(long)]
@@ -82,7 +82,7 @@ fn cases(options: &Options) -> Result<Vec<PathBuf>, String> {
     if !options.cases.is_empty() {
         return Ok(options.cases.clone());
     }
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("compare");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("suites/compare");
     let entries = std::fs::read_dir(&directory).map_err(|error| error.to_string())?;
     let mut cases: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     cases.retain(|path| {

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The steps of the move from Debian's etcd.service.
-source tests/guest/systemd/common.sh
+source tests/suites/guest/systemd/common.sh
 
 install_both() { # etcd has settings in its file and in a drop-in, and a stale store in its default directory
     mkdir /etc/systemd/system/etcd.service.d

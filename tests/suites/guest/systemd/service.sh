@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The steps from a fresh install to the purge.
-source tests/guest/systemd/common.sh
+source tests/suites/guest/systemd/common.sh
 
 install_and_try() {
     run_block install.md 'Install and run' >tried

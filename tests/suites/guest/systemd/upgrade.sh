@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The steps of upgrades from earlier releases and back. Their packages are in /root.
-source tests/guest/systemd/common.sh
+source tests/suites/guest/systemd/common.sh
 
 NEW=$(dpkg-deb --field target/package/*.deb Version)
 INSTALLED_MANUAL=/usr/share/doc/ringbolt/manual

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # The chart under the cluster's StatefulSet controller, with Services, CoreDNS and local volumes.
-# shellcheck source=tests/guest/cluster/lib.sh
+# shellcheck source=tests/suites/kubecluster/cluster/lib.sh
 source cluster/lib.sh
 
 CHART=/usr/share/ringbolt/helm/ringbolt

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A cluster that begins on Ringbolt: a Deployment, a reboot, a snapshot and its restore.
-# shellcheck source=tests/guest/cluster/lib.sh
+# shellcheck source=tests/suites/kubecluster/cluster/lib.sh
 source cluster/lib.sh
 
 RESTORED=/var/lib/etcd-restored

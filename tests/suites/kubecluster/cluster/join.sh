@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A second control-plane node joins, and is reset. These steps follow those of upgrade.sh.
-# shellcheck source=tests/guest/cluster/lib.sh
+# shellcheck source=tests/suites/kubecluster/cluster/lib.sh
 source cluster/lib.sh
 
 NOTES=(moved on-etcd upgraded rolled-back before-snapshot on-node2)

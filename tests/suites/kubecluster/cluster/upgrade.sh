@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A cluster that begins on etcd moves in, and kubeadm upgrades it: to a good image, and to a broken one.
-# shellcheck source=tests/guest/cluster/lib.sh
+# shellcheck source=tests/suites/kubecluster/cluster/lib.sh
 source cluster/lib.sh
 
 init_with_etcd() {

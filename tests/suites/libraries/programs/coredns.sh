@@ -3,7 +3,7 @@
 # `cache`, so each answer is a read.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24720}
-source tests/clients/programs/kills.sh
+source tests/lib/kills.sh
 from_conda coredns coredns coredns=1.8.4
 
 add_record() { put "$1" "/skydns/test/lab/item$2" "{\"host\": \"192.0.2.1$2\"}"; } # add_record AT NUMBER

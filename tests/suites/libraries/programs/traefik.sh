@@ -2,7 +2,7 @@
 # Traefik follows the routers in the store by its watch, through killed leaders.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24720}
-source tests/clients/programs/kills.sh
+source tests/lib/kills.sh
 need curl
 from_conda traefik traefik traefik=3.7.1
 

@@ -2,7 +2,7 @@
 # Vault holds its lock for high availability, stores secrets and reads them back through killed leaders.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24720}
-source tests/clients/programs/kills.sh
+source tests/lib/kills.sh
 need curl jq
 from_conda vault vault vault=2.0.1
 
