@@ -1,24 +1,10 @@
 #!/usr/bin/env bash
 # Runs a group of suites in lanes, because most suites wait for servers much of the time. Sourced by x.sh.
-# A lane is its niceness and then its suites, in order. Each lane has its own range of CLIENT_PORT.
-# Suites that share any other port, or that install the same client, must be in the same lane.
+# tests/suites/table.txt puts the suites into the lanes. Each lane has its own range of CLIENT_PORT.
 
-BASIC_LANES=("0 integration" "10 unit")
-CI_LANES=(
-    "0 client compare compat package h2spec hostile badinput corruption crash tuning"
-    "0 cluster failover monitoring bench killed kine archive backup revert convert mixed"
-    "0 slow tools admin tls load snapshot page tutorial"
-    "10 sim lint"
-)
-# Suites with time bounds have priority, and those that only compute take the time that is left.
-# The suites that are in no lane measure latency or emulate machines, so they run afterwards, one at a time.
-FULL_LANES=(
-    "0 package client compare h2spec badinput crash seccomp keyspaces controlplane sharing undelete replay tracing flood helm kubeha kubeadm moves envtest kubestorage"
-    "0 failover cluster mixed rotation network"
-    "3 compat admin tls monitoring page tutorial load bench snapshot convert killed kine archive backup revert differential powercut"
-    "6 unit integration slow tools lint runner audit libraries patroni upgrade rolling corruption install fuzz"
-    "6 model sim planted"
-)
+# The lanes of each group, with their niceness. Suites with time bounds have priority, and those that
+# only compute take the time that is left.
+declare -A LANES_OF=([basic]="a=0 b=10" [ci]="a=0 b=0 c=0 d=10" [all]="a=0 b=0 c=3 d=6 e=6")
 LANE_PORTS=500
 FIRST_LANE_PORT=27000
 
@@ -46,22 +32,29 @@ stop_lanes() { # stop_lanes PID...: signals these processes, and exits once all 
     exit 130
 }
 
+suites_in_lane() { # suites_in_lane LANE SUITE...: those that $GROUP runs in it, in order
+    local name place
+    for name in "${@:2}"; do
+        place=${QUICK_LANE_OF[$name]}
+        [ "$GROUP" != all ] || place=${FULL_LANE_OF[$name]}
+        [[ $place != "$1"* ]] || echo "${place#"$1"} $name"
+    done | sort --stable --numeric-sort | cut -d' ' -f2
+}
+
 execute_lanes() { # execute_lanes SUITE...: those of $GROUP
-    local lanes=("${FULL_LANES[@]}") words name i rest=()
-    case $GROUP in
-        basic) lanes=("${BASIC_LANES[@]}") ;;
-        ci) lanes=("${CI_LANES[@]}") ;;
-    esac
+    local lane names name port=$FIRST_LANE_PORT started=() rest=()
     # Ctrl-C has reached the suites already, and a second signal would cut their clean-up short.
     trap 'stop_lanes $(jobs -p)' INT
     trap 'stop_lanes $(descendants $$)' TERM HUP
-    for i in "${!lanes[@]}"; do
-        read -ra words <<<"${lanes[i]}"
-        CLIENT_PORT=$((FIRST_LANE_PORT + LANE_PORTS * i)) execute_lane "${words[@]}" &
+    for lane in ${LANES_OF[$GROUP]}; do
+        mapfile -t names < <(suites_in_lane "${lane%=*}" "$@")
+        CLIENT_PORT=$port execute_lane "${lane#*=}" "${names[@]}" &
+        started+=("${names[@]}")
+        port=$((port + LANE_PORTS))
     done
     wait
     for name in "$@"; do
-        [[ " ${lanes[*]} " == *" $name "* ]] || rest+=("$name")
+        [[ " ${started[*]} " == *" $name "* ]] || rest+=("$name")
     done
     execute_lane 0 "${rest[@]}" &
     wait

@@ -3,8 +3,8 @@
 # Python with Ruff, JavaScript with ESLint and Go with go vet, and checks the types of the status
 # page's script with tsc. The full tier adds the Java and Rust clients and the Go programs of the
 # suites `envtest`, `kubestorage` and `tracing`, whose linters need long downloads and builds.
-# It also checks that the manual has the sections that the tests run, and that the groups of
-# .ci/scheduled name only suites that exist.
+# It also checks that the manual has the sections that the tests run, and that each row of
+# table.txt has its script.
 set -euo pipefail
 source tests/suites/lib.sh
 source tests/lib/clients.sh
@@ -27,6 +27,9 @@ fi
 need shellcheck
 check_manual_references
 .ci/scheduled >/dev/null
+for name in $(./x suites); do
+    [ -f "tests/suites/$name.sh" ] || fail "tests/suites/table.txt has a row for $name, which has no script"
+done
 
 bash tests/suites/lint/shell.sh
 

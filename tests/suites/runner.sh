@@ -13,7 +13,8 @@ commit() { git -C "$TREE" -c user.name=suite -c user.email=suite@example.org com
 make_tree() {
     local name
     mkdir -p "$TREE/target/release" "$WORK"/{path,actions}
-    cp --parents x Cargo.toml .gitignore tests/suites/{x,needs}.sh tests/lib/{tier,lanes,resume}.sh "$TREE"
+    cp --parents x Cargo.toml .gitignore tests/suites/{x.sh,needs.sh,table.txt} \
+        tests/lib/{table,tier,lanes,resume}.sh "$TREE"
     echo 'is_installed() { true; }; has_toolchain() { true; }' >>"$TREE/tests/suites/needs.sh"
     touch "$TREE"/tests/suites/peers.sh "$TREE"/target/release/{ringbolt,ringbolt-admin}
     printf '#!/bin/sh\necho cargo 999.0\n' | install /dev/stdin "$WORK/path/cargo"

@@ -19,8 +19,8 @@ fi
 
 TREE=$WORK/tree
 mkdir -p "$TREE/target/debug" "$WORK"/{path,tmp,home/.cache}
-cp --parents x Cargo.toml server/local-cluster.sh tests/lib/{conda,tier,lanes,resume}.sh \
-    tests/suites/{x,needs,peers}.sh "$TREE"
+cp --parents x Cargo.toml server/local-cluster.sh tests/lib/{conda,table,tier,lanes,resume}.sh \
+    tests/suites/{x.sh,needs.sh,peers.sh,table.txt} "$TREE"
 cp "$BIN" "$TREE/target/debug/ringbolt"
 cp "$TOOLS/ringbolt-bench" "$TREE/target/debug"
 ln -s "$PEERS_DIR" "$WORK/home/.cache/ringbolt-peers"

@@ -3,26 +3,13 @@
 set -euo pipefail
 
 source tests/suites/needs.sh
+source tests/lib/table.sh
 source tests/lib/tier.sh
 source tests/lib/lanes.sh
 source tests/lib/resume.sh
 
-SUITES=(unit integration slow tools lint runner sim model planted compare client compat package install h2spec hostile badinput corruption fuzz crash
-    admin cluster failover tls monitoring page tutorial load bench tuning rotation upgrade rolling libraries patroni powercut seccomp
-    keyspaces snapshot convert mixed differential killed kine archive backup revert controlplane sharing
-    undelete replay tracing flood memory helm moves kubeha kubeadm proxies network envtest kubestorage guest kubecluster arm64 audit figures)
-# The quick tier: these need no root, no Kubernetes and no build of their own, and judge no timing.
-BASIC_SUITES=(unit integration) # these need only what a build needs
-CI_SUITES=(slow tools lint sim client compare compat package h2spec hostile badinput corruption crash admin
-    cluster failover tls monitoring page tutorial load bench tuning snapshot convert mixed killed kine archive
-    backup revert)
-# What only one suite needs, and set-up installs only for it.
-declare -A NEEDS_OF=([integration]="strace ip" [slow]=strace [snapshot]=strace [libraries]="protoc descriptor.proto" [patroni]=initdb [kine]=sqlite3 [model]=spin
-    [package]=strace [page]=chromium [tutorial]=ip
-    [powercut]="fuse-overlayfs mergerfs"
-    [proxies]="haproxy nginx" [network]="haproxy dnsmasq ip" [guest]="qemu-system-x86_64 debootstrap"
-    [kubecluster]="qemu-system-x86_64 debootstrap nft" [arm64]="aarch64-linux-gnu-gcc qemu-aarch64 qemu-system-aarch64")
-declare -A FULL_TIER_NEEDS_OF=([kine]="initdb mariadb mariadbd" [convert]="strace mergerfs" [archive]=age)
+mapfile -t BASIC_SUITES < <(suites_with TIER_OF basic)
+mapfile -t CI_SUITES < <(suites_with TIER_OF ci)
 RESULTS=${RESULTS_DIR:-target/results}
 BIN=target/server/ringbolt
 
@@ -47,14 +34,15 @@ setup() { # setup [check]: what a build needs; `check` installs nothing
 
 need_go() { has_toolchain go || die "$MISSING"; } # the peers are built with it
 
+needs_of() { sed "s/full:$(by_tier '[^ ]*' '')//g" <<<"${NEEDS_OF[$1]}"; } # needs_of SUITE: in this tier
+
 setup_tests() { # setup_tests [SUITE...]: what suites need beyond that; one whose needs are not met says so
-    local missing name needs
+    local missing name
     missing=$(packages_of curl openssl g++ perl mkfs.ext4 mkfs.xfs setpriv mount etcdctl shellcheck man xz \
         jq sqlite3 zstd zip)
     for name in "$@"; do
-        needs="${NEEDS_OF[$name]:-} $(by_tier '' "${FULL_TIER_NEEDS_OF[$name]:-}")"
-        # shellcheck disable=SC2086
-        missing="$missing $(packages_of $needs)"
+        # shellcheck disable=SC2046
+        missing="$missing $(packages_of $(needs_of "$name"))"
     done
     missing=$(echo "$missing" | xargs)
     if [ -n "$missing" ] && can_install; then
