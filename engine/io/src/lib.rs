@@ -15,7 +15,6 @@ pub mod buffer;
 pub mod bulk;
 pub mod disk;
 pub mod driver;
-mod encoding;
 pub mod epoll;
 mod errno;
 pub mod exec;

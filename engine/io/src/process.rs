@@ -13,6 +13,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use procfs::net::InterfaceDeviceStatus;
+use procfs::prelude::{CurrentSI, FromRead};
+use procfs::process::{Stat, StatM};
+use procfs::{KernelStats, ProcessCGroups};
 use rustix::fs::FlockOperation;
 use rustix::io::Errno;
 
@@ -119,57 +123,52 @@ pub fn memory_bytes() -> Option<u64> {
 /// group until it has reclaimed memory, which it cannot take from a store.
 #[must_use]
 pub fn group_memory_limit_bytes() -> Option<u64> {
-    let lowest = lowest_memory_limit(|path| fs::read_to_string(path).unwrap_or_default());
+    let groups = ProcessCGroups::from_file("/proc/self/cgroup").ok()?;
+    let lowest = lowest_memory_limit(&groups, |path| fs::read_to_string(path).unwrap_or_default());
     lowest.filter(|limit| physical_memory_bytes().is_none_or(|physical| *limit < physical))
 }
 
-fn lowest_memory_limit(text: impl Fn(&str) -> String) -> Option<u64> {
-    let files = memory_limit_files(&text("/proc/self/cgroup"));
-    files.iter().filter_map(|path| text(path).trim().parse::<u64>().ok()).min()
+fn lowest_memory_limit(groups: &ProcessCGroups, text: impl Fn(&str) -> String) -> Option<u64> {
+    memory_limit_files(groups).iter().filter_map(|path| text(path).trim().parse().ok()).min()
 }
 
+/// procfs would refuse the shorter `/proc/meminfo` of a sandbox such as gVisor, and `sysinfo(2)`
+/// ignores the file that LXCFS mounts over it.
 fn physical_memory_bytes() -> Option<u64> {
-    parse_memory(&fs::read_to_string("/proc/meminfo").ok()?)
+    let text = fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
+    kilobytes.checked_mul(1024)
 }
 
 /// The resident memory that no file backs, so the kernel cannot drop it; 0 if it is unknown. This
 /// takes a few microseconds (`proc_pid_statm(5)`).
 #[must_use]
 pub fn anonymous_memory_bytes() -> u64 {
-    let text = fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = |field| text.split(' ').nth(field).and_then(|it| it.parse().ok()).unwrap_or(0_u64);
-    pages(1).saturating_sub(pages(2)) * rustix::param::page_size() as u64
+    StatM::from_file("/proc/self/statm")
+        .map_or(0, |pages| pages.resident.saturating_sub(pages.shared) * procfs::page_size())
 }
 
-/// Lists the memory limit files of a process's cgroup and its ancestors, given the text of
-/// `/proc/self/cgroup`. In a container that text may name a host path that is not mounted. The last
-/// files listed, the root's, then hold the container's own limits.
-fn memory_limit_files(groups: &str) -> Vec<String> {
+/// Lists the memory limit files of a process's cgroups and their ancestors. In a container, a group
+/// may have a host path that is not mounted. The last files listed, the root's, then hold the
+/// container's own limits.
+fn memory_limit_files(groups: &ProcessCGroups) -> Vec<String> {
     let mut files = Vec::new();
-    for line in groups.lines() {
-        // The fields are hierarchy id, controllers and cgroup path.
-        let mut parts = line.splitn(3, ':').skip(1);
-        let (Some(controllers), Some(group)) = (parts.next(), parts.next()) else { continue };
-        let (root, limits): (_, &[_]) = match controllers {
-            "" => ("/sys/fs/cgroup", &["memory.high", "memory.max"]),
-            _ if controllers.split(',').any(|name| name == "memory") => {
+    for group in groups {
+        let (root, limits): (_, &[_]) = match &group.controllers[..] {
+            [] => ("/sys/fs/cgroup", &["memory.high", "memory.max"]),
+            names if names.iter().any(|name| name == "memory") => {
                 ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
             }
             _ => continue,
         };
-        for ancestor in Path::new(group).ancestors() {
+        for ancestor in Path::new(&group.pathname).ancestors() {
             let group = ancestor.to_string_lossy();
             let group = group.trim_end_matches('/');
             files.extend(limits.iter().map(|limit| format!("{root}{group}/{limit}")));
         }
     }
     files
-}
-
-fn parse_memory(text: &str) -> Option<u64> {
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-    kilobytes.checked_mul(1024)
 }
 
 /// Returns the soft limit on open files (`getrlimit(2)` RLIMIT_NOFILE).
@@ -222,20 +221,22 @@ pub struct ProcessStats {
 }
 
 /// The machine's boot time, in seconds since the Unix epoch.
-static BOOT_SECONDS: OnceLock<f64> = OnceLock::new();
+static BOOT_SECONDS: OnceLock<u64> = OnceLock::new();
 /// The time and result of the last count of open files.
 static OPEN_FILES: Mutex<Option<(Instant, u64)>> = Mutex::new(None);
 
 /// Reads the current statistics from `/proc` (`proc(5)`).
 #[must_use]
 pub fn stats() -> ProcessStats {
-    let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     // Read `/proc/stat` only once: it lists every interrupt, which is slow on a large machine.
-    let boot_seconds = *BOOT_SECONDS.get_or_init(|| boot_seconds(&text("/proc/stat")));
-    let mut usage = parse_stat(&text("/proc/self/stat"), boot_seconds);
-    let (received, sent) = parse_network(&text("/proc/self/net/dev"));
-    usage.network_received_bytes = received;
-    usage.network_sent_bytes = sent;
+    let boot_seconds =
+        *BOOT_SECONDS.get_or_init(|| KernelStats::current().map_or(0, |it| it.btime));
+    let stat = Stat::from_file("/proc/self/stat");
+    let mut usage = stat.map(|stat| usage_of(&stat, boot_seconds)).unwrap_or_default();
+    if let Ok(InterfaceDeviceStatus(interfaces)) = FromRead::from_file("/proc/self/net/dev") {
+        usage.network_received_bytes = interfaces.values().map(|it| it.recv_bytes).sum();
+        usage.network_sent_bytes = interfaces.values().map(|it| it.sent_bytes).sum();
+    }
     let reported = fs::metadata("/proc/self/fd").map_or(0, |directory| directory.len());
     usage.open_files = open_files(reported, &OPEN_FILES, Instant::now(), || {
         // The directory listing itself uses one descriptor.
@@ -272,41 +273,15 @@ fn open_files(
     }
 }
 
-fn parse_stat(stat: &str, boot_seconds: f64) -> ProcessStats {
-    let ticks_per_second = u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
-    let page_bytes = u64::try_from(rustix::param::page_size()).unwrap_or(4096);
-    // The second field is the program name in parentheses and can contain any character.
-    let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
-    let number = |index: usize| -> u64 {
-        // proc(5) numbers the fields from 1, and `fields` starts at field 3, the state.
-        fields.get(index - 3).and_then(|field| field.parse().ok()).unwrap_or(0)
-    };
-    let seconds = |ticks| (Duration::from_secs(ticks) / ticks_per_second).as_secs_f64();
+fn usage_of(stat: &Stat, boot_seconds: u64) -> ProcessStats {
+    let seconds = |ticks: u64| ticks as f64 / procfs::ticks_per_second() as f64;
     ProcessStats {
-        cpu_seconds: seconds(number(14) + number(15)),
-        start_seconds: boot_seconds + seconds(number(22)),
-        virtual_bytes: number(23),
-        resident_bytes: number(24) * page_bytes,
+        cpu_seconds: seconds(stat.utime + stat.stime),
+        start_seconds: boot_seconds as f64 + seconds(stat.starttime),
+        virtual_bytes: stat.vsize,
+        resident_bytes: stat.rss * procfs::page_size(),
         ..ProcessStats::default()
     }
-}
-
-fn boot_seconds(stat: &str) -> f64 {
-    let line = stat.lines().find_map(|line| line.strip_prefix("btime "));
-    line.and_then(|text| text.trim().parse().ok()).unwrap_or(0.0)
-}
-
-fn parse_network(text: &str) -> (u64, u64) {
-    let mut total = (0u64, 0u64);
-    for line in text.lines() {
-        let Some((_, counters)) = line.split_once(':') else { continue };
-        let counters: Vec<u64> =
-            counters.split_ascii_whitespace().map(|field| field.parse().unwrap_or(0)).collect();
-        total.0 += counters.first().copied().unwrap_or(0);
-        total.1 += counters.get(8).copied().unwrap_or(0);
-    }
-    total
 }
 
 /// Reads a text file of at most `bytes_max` bytes, in UTF-8 or in UTF-16 with a byte order mark
@@ -322,7 +297,15 @@ pub fn read_text(path: &Path, bytes_max: usize) -> io::Result<String> {
     if bytes.len() > bytes_max {
         return Err(invalid(format!("longer than {bytes_max} bytes")));
     }
-    crate::encoding::decode(&bytes).map_err(invalid)
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(&bytes);
+    match text.split_once(char::REPLACEMENT_CHARACTER) {
+        Some((before, _)) if is_malformed => Err(invalid(format!(
+            "line {} is not valid {}; save the file as UTF-8",
+            before.split('\n').count(),
+            encoding.name()
+        ))),
+        _ => Ok(text.into_owned()),
+    }
 }
 
 /// Lists a directory, sorted by name. Returns `None` if it does not exist.
@@ -503,11 +486,35 @@ mod tests {
     /// A second attempt to take the lock fails with `WouldBlock`.
     #[test]
     fn a_lock_is_held_as_long_as_the_process_lives() {
-        let path = std::env::temp_dir().join(format!("ringbolt-hold-{}", std::process::id()));
-        write_text(&path, "x").expect("a temporary file");
-        lock_until_exit(&path, Duration::ZERO).expect("the lock is free");
-        let refused = lock_until_exit(&path, Duration::ZERO).expect_err("it is held");
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        lock_until_exit(file.path(), Duration::ZERO).expect("the lock is free");
+        let refused = lock_until_exit(file.path(), Duration::ZERO).expect_err("it is held");
         assert_eq!(refused.kind(), io::ErrorKind::WouldBlock);
+    }
+
+    /// Every supported encoding yields the same text. Invalid bytes are an error, never replaced.
+    #[test]
+    fn encodings() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |bytes: &[u8]| {
+            fs::write(&file, bytes).unwrap();
+            read_text(file.path(), 100).map_err(|error| error.to_string())
+        };
+        let text = "name: é𝄞\u{fffd}\r\n";
+        let marked = format!("\u{feff}{text}");
+        let little: Vec<u8> = marked.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let big: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
+            assert_eq!(read(bytes).as_deref(), Ok(text));
+        }
+        let rows: [(&[u8], &str); 3] = [
+            (b"a: 1\n# caf\xe9\n", "line 2 is not valid UTF-8"),
+            (b"\xff\xfea\0b", "line 1 is not valid UTF-16LE"),
+            (b"\xff\xfe\x00\xd8", "line 1 is not valid UTF-16LE"),
+        ];
+        for (bytes, cause) in rows {
+            assert_eq!(read(bytes), Err(format!("{cause}; save the file as UTF-8")));
+        }
     }
 
     /// A program name with parentheses and spaces does not shift the fields.
@@ -518,7 +525,7 @@ mod tests {
         fields[12] = "50".to_owned();
         fields[19] = "200".to_owned();
         let line = format!("7 (a b) c) {}", fields.join(" "));
-        let usage = parse_stat(&line, 1000.0);
+        let usage = usage_of(&Stat::from_read(line.as_bytes()).unwrap(), 1000);
         let ticks = f64::from(u32::try_from(rustix::param::clock_ticks_per_second()).unwrap());
         assert!((usage.cpu_seconds - 150.0 / ticks).abs() < 1e-9);
         assert!((usage.start_seconds - (1000.0 + 200.0 / ticks)).abs() < 1e-9);
@@ -530,7 +537,8 @@ mod tests {
     fn a_machine_that_runs_for_years_has_a_start_time() {
         let mut fields = vec!["0".to_owned(); 50];
         fields[19] = "5000000000".to_owned();
-        let usage = parse_stat(&format!("7 (a) {}", fields.join(" ")), 0.0);
+        let line = format!("7 (a) {}", fields.join(" "));
+        let usage = usage_of(&Stat::from_read(line.as_bytes()).unwrap(), 0);
         let per_second = u32::try_from(rustix::param::clock_ticks_per_second()).unwrap();
         assert!((usage.start_seconds - 5e9 / f64::from(per_second)).abs() < 1e-3);
     }
@@ -538,6 +546,8 @@ mod tests {
     /// systemd's `MemoryMax=` and `MemoryHigh=` are set on a unit or a slice, not on the root.
     #[test]
     fn memory_is_limited_by_each_group_up_to_the_root() {
+        let groups = |text: &str| ProcessCGroups::from_read(text.as_bytes()).unwrap();
+        let own = groups("0::/system.slice/a.service\n");
         for group in ["/system.slice/a.service", "/system.slice", ""] {
             for (high, max, lowest) in [
                 ("max", "300", Some(300)),
@@ -549,17 +559,16 @@ mod tests {
                 let text = |path: &str| match path.strip_prefix(&format!("/sys/fs/cgroup{group}")) {
                     Some("/memory.high") => format!("{high}\n"),
                     Some("/memory.max") => format!("{max}\n"),
-                    _ if path == "/proc/self/cgroup" => "0::/system.slice/a.service\n".to_owned(),
                     _ => "max\n".to_owned(),
                 };
-                assert_eq!(lowest_memory_limit(text), lowest, "{group}: {high}, {max}");
+                assert_eq!(lowest_memory_limit(&own, text), lowest, "{group}: {high}, {max}");
             }
         }
         let first_version = [
             "/sys/fs/cgroup/memory/a:b/memory.limit_in_bytes",
             "/sys/fs/cgroup/memory/memory.limit_in_bytes",
         ];
-        assert_eq!(memory_limit_files("5:devices:/x\n4:cpu,memory:/a:b\n"), first_version);
+        assert_eq!(memory_limit_files(&groups("5:devices:/x\n4:cpu,memory:/a:b\n")), first_version);
     }
 
     /// The statistics of the test process itself are plausible.
@@ -584,12 +593,5 @@ mod tests {
         let many = OPEN_FILES_CACHED_MIN;
         assert_eq!([at(7, 0, 1), at(0, 0, 2), at(0, 1, many)], [7, 2, many]);
         assert_eq!([at(0, 600, 3), at(0, 601, 4), at(0, 602, 5)], [many, 4, 5]);
-    }
-
-    /// Received bytes are the first column and sent bytes the ninth.
-    #[test]
-    fn network_columns() {
-        let text = "h |\n face |\n  lo: 1 2 3 4 5 6 7 8 9 10\n eth0:10 0 0 0 0 0 0 0 20 0\n";
-        assert_eq!(parse_network(text), (11, 29));
     }
 }

@@ -6,6 +6,9 @@ use std::rc::Rc;
 use std::str::FromStr;
 use std::thread;
 
+use procfs::FromRead;
+use procfs::process::Status;
+
 use crate::driver::Driver;
 use crate::epoll::Epoll;
 use crate::limits::{RING_SETUP_ATTEMPTS, RING_SETUP_RETRY_INTERVAL};
@@ -117,11 +120,10 @@ struct Environment {
 impl Environment {
     fn detect() -> Environment {
         let disabled = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok();
-        let status = fs::read_to_string("/proc/thread-self/status").unwrap_or_default();
-        let mode = status.lines().find_map(|line| line.strip_prefix("Seccomp:"));
+        let status = Status::from_file("/proc/thread-self/status");
         Environment {
             disabled: disabled.and_then(|text| text.trim().parse().ok()),
-            seccomp: mode.is_some_and(|mode| mode.trim() == "2"),
+            seccomp: status.is_ok_and(|status| status.seccomp == Some(libc::SECCOMP_MODE_FILTER)),
             release: rustix::system::uname().release().to_string_lossy().into_owned(),
         }
     }

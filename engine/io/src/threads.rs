@@ -4,10 +4,11 @@
 //! so every thread that a shard starts must come from [`spawn`].
 
 use std::cell::Cell;
+use std::io;
 use std::sync::OnceLock;
 use std::thread::{Builder, JoinHandle};
-use std::{fs, io};
 
+use procfs::process::Process;
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
 use crate::limits::{EXTRA_SHARD_MEMORY_BYTES, EXTRA_SHARDS_MAX};
@@ -51,9 +52,8 @@ pub fn confine(cpus: &[usize]) -> io::Result<()> {
     let _counted = crate::process::cores();
     let set = cpu_set(SHARED_CPUS.get_or_init(|| cpus.to_vec()));
     sched_setaffinity(None, &set)?;
-    for task in fs::read_dir("/proc/self/task").into_iter().flatten().flatten() {
-        let id = task.file_name().to_str().and_then(|id| Pid::from_raw(id.parse().ok()?));
-        let _may_have_ended = sched_setaffinity(id, &set);
+    for task in Process::myself().and_then(|own| own.tasks()).into_iter().flatten().flatten() {
+        let _may_have_ended = sched_setaffinity(Pid::from_raw(task.tid), &set);
     }
     Ok(())
 }

@@ -13,12 +13,10 @@ const ROUNDS: usize = 20;
 /// for clients and the WAL after a few weeks.
 #[test]
 fn bulk_jobs_leave_no_file_open() {
-    let program = std::env::current_exe().expect("a program has a path");
-    let directory = program.with_extension(format!("jobs-{}", std::process::id()));
-    std::fs::create_dir_all(&directory).expect("a writable target directory");
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     let (driver, _) = make_driver(Engine::Auto, 0).expect("some engine works");
     let executor = Executor::new(driver);
-    let (io, path) = (executor.io(), directory.join("file"));
+    let (io, path) = (executor.io(), directory.path().join("file"));
     executor.run(async move {
         let mut open = Vec::new();
         for _ in 0..ROUNDS {
@@ -32,7 +30,6 @@ fn bulk_jobs_leave_no_file_open() {
         // Allow some growth: a job starts a new thread if the previous one is not idle yet.
         assert!(open[ROUNDS - 1] < open[0] + ROUNDS / 2, "{open:?}");
     });
-    std::fs::remove_dir_all(directory).expect("removed");
 }
 
 /// Runs the test above while each thread stalls for longer than glommio's default time slice, as a

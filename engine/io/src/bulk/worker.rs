@@ -394,16 +394,17 @@ fn block_on(future: impl Future<Output = ()>) {
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromRead;
+    use procfs::process::Status;
     use ringbolt_test_support::skip;
 
     use super::*;
     use crate::buffer::AlignedBuffer;
+    use crate::tests::temporary_directory;
 
     /// The number of times this thread has slept.
     fn voluntary_switches() -> u64 {
-        let status = std::fs::read_to_string("/proc/thread-self/status").unwrap();
-        let count = status.lines().find_map(|job| job.strip_prefix("voluntary_ctxt_switches:"));
-        count.unwrap().trim().parse().unwrap()
+        Status::from_file("/proc/thread-self/status").unwrap().voluntary_ctxt_switches.unwrap()
     }
 
     /// The unused end of a preallocated file is freed in steps with pauses. Freeing it all at once
@@ -411,8 +412,8 @@ mod tests {
     #[test]
     fn unused_reserve_is_truncated_gradually() {
         const STEPS: u64 = 16;
-        let target = std::env::current_exe().unwrap().with_extension("bulk-cut");
-        let reserve = target.with_extension("bulk-reserve");
+        let directory = temporary_directory();
+        let [target, reserve] = ["cut", "reserve"].map(|name| directory.path().join(name));
         std::fs::File::create(&reserve).unwrap().set_len(STEPS * BULK_TRUNCATE_BYTES).unwrap();
         block_on(async {
             let mut output =
@@ -427,7 +428,6 @@ mod tests {
             output.finish().await.unwrap();
         });
         assert_eq!(std::fs::read(temporary_path(&target)).unwrap(), [0; 7]);
-        std::fs::remove_file(temporary_path(&target)).unwrap();
     }
 
     /// A bulk write must sleep, not busy-poll: polling would take CPU time from the shard.
@@ -437,12 +437,12 @@ mod tests {
         if crate::tests::lacks_io_uring() {
             return;
         }
-        let path = std::env::current_exe().unwrap().with_extension("bulk-write");
+        let directory = temporary_directory();
         let Some(executor) = crate::bulk::executor::make() else {
             return skip::report("glommio gets no ring; raise the memlock limit: ulimit -l 8192");
         };
         executor.run(async {
-            let file = Dma::create(&path).await.unwrap();
+            let file = Dma::create(&directory.path().join("file")).await.unwrap();
             let slice = vec![1; BULK_WRITE_BYTES];
             let before = voluntary_switches();
             for number in 0..STEPS {
@@ -452,6 +452,5 @@ mod tests {
             file.close().await.unwrap();
             assert!(slept >= STEPS / 2, "slept {slept} times in {STEPS} writes");
         });
-        std::fs::remove_file(path).unwrap();
     }
 }

@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use super::{Directory, on_each_driver};
+use super::{on_each_driver, temporary_directory};
 use crate::buffer::AlignedBuffer;
 use crate::bulk::{BulkWriter, read_all};
 use crate::disk::{Durability, OpenFlags};
@@ -213,11 +213,11 @@ fn a_bulk_file_is_exact() {
 }
 
 /// A small private tmpfs. `mount` returns `None` if the test is not allowed to mount.
-struct Tmpfs(Directory);
+struct Tmpfs(tempfile::TempDir);
 
 impl Tmpfs {
     fn mount(bytes: &str) -> Option<Tmpfs> {
-        let directory = Directory::new();
+        let directory = temporary_directory();
         let options = format!("size={bytes}");
         let mounted = std::process::Command::new("mount")
             .args(["-t", "tmpfs", "-o", &options, "tmpfs"])

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Directory, SEED, engines, on_driver, on_each_driver};
+use super::{SEED, engines, on_driver, on_each_driver, temporary_directory};
 use crate::buffer::AlignedBuffer;
 use crate::disk::{Durability, OpenFlags};
 use crate::exec::Executor;
@@ -151,7 +151,7 @@ fn accept_without_descriptors(engine: Engine) {
 #[test]
 fn a_shard_that_ends_early_leaves_nothing_behind() {
     for engine in engines() {
-        let directory = Directory::new();
+        let directory = temporary_directory();
         let (log, socket) = (directory.path().join("log"), directory.path().join("s"));
         let executor = Executor::new(select::driver(engine, SEED).unwrap().0);
         let (io, path) = (executor.io(), log.clone());

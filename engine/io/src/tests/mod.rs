@@ -9,12 +9,12 @@ mod shards;
 mod sockets;
 
 use std::future::Future;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::LazyLock;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use ringbolt_test_support::skip;
+use tempfile::TempDir;
 
 use crate::exec::{Executor, Io};
 use crate::select::{self, Engine, EngineError};
@@ -51,7 +51,7 @@ where
     F: Fn(Io, Rc<PathBuf>) -> T,
     T: Future<Output = ()> + 'static,
 {
-    let directory = Directory::new();
+    let directory = temporary_directory();
     let (driver, _) = select::driver(engine, SEED).unwrap();
     let executor = Executor::new(driver);
     let path = Rc::new(directory.path().to_path_buf());
@@ -60,26 +60,6 @@ where
 
 /// A temporary directory, removed on drop. It is under the build's target directory because the
 /// tests need a disk-backed file system, which /tmp often is not.
-struct Directory(PathBuf);
-
-impl Directory {
-    fn new() -> Directory {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        let number = COUNT.fetch_add(1, Ordering::Relaxed);
-        let base = std::env::current_exe().unwrap();
-        let name = format!("io-test-{}-{number}", std::process::id());
-        let path = base.parent().unwrap().join(name);
-        std::fs::create_dir_all(&path).unwrap();
-        Directory(path)
-    }
-
-    fn path(&self) -> &Path {
-        &self.0
-    }
-}
-
-impl Drop for Directory {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
+pub(crate) fn temporary_directory() -> TempDir {
+    tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap()
 }

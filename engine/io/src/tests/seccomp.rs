@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Directory, SEED};
+use super::{SEED, temporary_directory};
 use crate::buffer::AlignedBuffer;
 use crate::disk::{Durability, OpenFlags};
 use crate::exec::Executor;
@@ -72,7 +72,7 @@ fn auto_falls_back_to_a_working_epoll() {
         assert_eq!(driver.name(), "epoll");
         assert!(why.starts_with("epoll, because io_uring is refused"), "{why}");
         assert!(names_the_cause(&why) && why.contains("EPERM"), "{why}");
-        let directory = Directory::new();
+        let directory = temporary_directory();
         let path = Rc::new(directory.path().to_path_buf());
         let executor = Executor::new(driver);
         let io = executor.io();
