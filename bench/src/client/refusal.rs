@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn the_advice_is_a_valid_command_with_the_same_load_and_no_password() {
-        let servers = "ringbolt-bench compare --server A=a:1,b:1 --server B=c:1";
+        let servers = "ringbolt-bench compare --server 'A=a:1,b:1' --server 'B=c:1'";
         for (purpose, line, rest) in [
             (
                 Purpose::Workload,
@@ -101,12 +101,12 @@ mod tests {
             (
                 Purpose::Load(&["put".into(), "--conns=2".into()]),
                 "load --endpoints=x --connections 2 --timeout 1s --watchers=1",
-                "put --conns=2 --timeout 1s",
+                "put '--conns=2' --timeout 1s",
             ),
         ] {
             let advice = advice(purpose, line);
             assert_eq!(advice, format!("{servers} {rest}"));
-            let words = advice.split(' ').map(Into::into).collect();
+            let words = advice.split(' ').map(|word| word.trim_matches('\'').into()).collect();
             assert!(crate::flags::matches(&crate::command(), words).is_ok(), "{advice}");
         }
         assert!(advice(Purpose::Workload, "put --user root:hunter2").ends_with("'root:***'"));

@@ -1,13 +1,9 @@
 //! Quoting for the commands that messages suggest.
 
-/// `text` as one word for a POSIX shell, quoted only if necessary.
+/// `text` as one word for a POSIX shell. A plain path, name or URL stays unquoted.
 #[must_use]
 pub fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-+:@=,%".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    shlex::Quoter::new().allow_nul(true).quote(text).expect("only NUL is refused").into_owned()
 }
 
 #[cfg(test)]
@@ -15,8 +11,8 @@ mod tests {
     use super::shell_word;
 
     #[test]
-    fn a_word_is_quoted_only_if_the_shell_would_change_it() {
-        let words = ["--to=a:1,/b", "", "~/*", "it's"].map(shell_word);
-        assert_eq!(words, ["--to=a:1,/b", "''", "'~/*'", r"'it'\''s'"]);
+    fn a_word_is_quoted_if_the_shell_could_change_it() {
+        let words = ["http://a-b:1/c_d.e", "", "~/*", "it's", "it's $1"].map(shell_word);
+        assert_eq!(words, ["http://a-b:1/c_d.e", "''", "'~/*'", "\"it's\"", r#""it's "'$1'"#]);
     }
 }

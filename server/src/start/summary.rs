@@ -3,6 +3,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
+use ringbolt_connect::file::quoted;
 use ringbolt_connect::text::shell_word;
 use ringbolt_io::Address;
 
@@ -144,7 +145,7 @@ fn command(config: &Config, serving: &Serving) -> Vec<String> {
     }
     words.extend(serving.has_auth.then(|| "--user=root".to_owned()));
     words.extend(["put", "greeting", "hello"].map(str::to_owned));
-    let command = Vec::from_iter(words.iter().map(|word| shell_word(word))).join(" ");
+    let command = words.join(" ");
     // Pass the endpoint in the variable, because etcdctl refuses --endpoints in a shell that has
     // that variable set.
     let endpoint = dialed(config, url).to_string();
@@ -160,7 +161,7 @@ fn command(config: &Config, serving: &Serving) -> Vec<String> {
 fn tls_flags(config: &Config) -> Vec<String> {
     let tls = &config.security.client;
     let flag = |name: &str, file: &Option<PathBuf>| {
-        file.as_ref().map(|file| format!("--{name}={}", absolute(file).display()))
+        file.as_ref().map(|file| format!("--{name}={}", quoted(&absolute(file))))
     };
     // Trusting the certificate itself works whichever CA has signed it.
     let mut flags = match flag("cacert", &tls.cert_file) {
