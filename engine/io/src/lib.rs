@@ -22,6 +22,7 @@ mod guard;
 pub mod limits;
 pub mod local;
 pub mod mailbox;
+pub mod mounts;
 pub mod net;
 pub mod offload;
 pub mod password;

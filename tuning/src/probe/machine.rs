@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use procfs::{FromRead, ProcessCGroup, ProcessCGroups};
 use ringbolt_io::process;
 use rustix::process::{Resource, getrlimit};
 use rustix::thread::{CpuSet, sched_getaffinity};
@@ -17,7 +18,7 @@ pub fn inspect(io_engine: String) -> Machine {
     };
     let governor = |cpu| format!("/sys/devices/system/cpu/cpu{cpu}/cpufreq/scaling_governor");
     let system = rustix::system::sysinfo();
-    let groups = read("/proc/self/cgroup").unwrap_or_default();
+    let groups = ProcessCGroups::from_file("/proc/self/cgroup").map_or(Vec::new(), |it| it.0);
     Machine {
         kernel: rustix::system::uname().release().to_string_lossy().into_owned(),
         cores,
@@ -42,23 +43,28 @@ pub fn read(path: impl AsRef<Path>) -> Option<String> {
     Some(String::from_utf8_lossy(&bytes).trim().to_owned())
 }
 
-/// The group of the hierarchy with this controller, from `/proc/self/cgroup`. That of v2 is "".
-fn group<'a>(groups: &'a str, controller: &str) -> Option<&'a str> {
-    groups.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        controllers.split(',').any(|name| name == controller).then_some(path)
-    })
+/// The path of the group in the v1 hierarchy with this controller.
+fn v1_group<'a>(groups: &'a [ProcessCGroup], controller: &str) -> Option<&'a str> {
+    let group = groups.iter().find(|it| it.controllers.iter().any(|name| name == controller))?;
+    Some(&group.pathname)
+}
+
+fn v2_group(groups: &[ProcessCGroup]) -> Option<&str> {
+    Some(&groups.iter().find(|it| it.hierarchy == 0)?.pathname)
 }
 
 /// A hybrid system has both versions, with the controllers in v1.
-fn version(groups: &str) -> Option<u8> {
-    let v1 = group(groups, "memory").or(group(groups, "cpu"));
-    v1.map(|_| 1).or(group(groups, "").map(|_| 2))
+fn version(groups: &[ProcessCGroup]) -> Option<u8> {
+    let v1 = v1_group(groups, "memory").or(v1_group(groups, "cpu"));
+    v1.map(|_| 1).or(v2_group(groups).map(|_| 2))
 }
 
 /// The lowest CPU quota of the group and its ancestors (`cgroups(7)`).
-fn cpu_quota_cores(groups: &str, read: impl Fn(PathBuf) -> Option<String>) -> Option<f64> {
-    let v1 = group(groups, "cpu");
+fn cpu_quota_cores(
+    groups: &[ProcessCGroup],
+    read: impl Fn(PathBuf) -> Option<String>,
+) -> Option<f64> {
+    let v1 = v1_group(groups, "cpu");
     let root = Path::new(if v1.is_some() { "/sys/fs/cgroup/cpu" } else { "/sys/fs/cgroup" });
     let quota_of = |group: &Path| {
         let file = |name| read(root.join(group).join(name));
@@ -70,7 +76,7 @@ fn cpu_quota_cores(groups: &str, read: impl Fn(PathBuf) -> Option<String>) -> Op
         let (quota, period) = text.split_once(' ')?;
         Some(quota.parse::<u64>().ok()? as f64 / period.parse::<u64>().ok()?.max(1) as f64)
     };
-    let own = v1.or(group(groups, ""))?.trim_start_matches('/');
+    let own = v1.or(v2_group(groups))?.trim_start_matches('/');
     Path::new(own).ancestors().filter_map(quota_of).reduce(f64::min)
 }
 
@@ -92,9 +98,13 @@ mod tests {
             };
             Some(text.to_owned())
         };
-        let (v2, hybrid) = ("0::/a/b", "3:cpuset:/\n2:cpu,cpuacct:/a\n0::/a/b");
-        assert_eq!((version(v2), cpu_quota_cores(v2, files)), (Some(2), Some(1.5)));
-        assert_eq!((version(hybrid), cpu_quota_cores(hybrid, files)), (Some(1), Some(0.5)));
-        assert_eq!((version(""), cpu_quota_cores("", files)), (None, None));
+        for (text, expected) in [
+            ("0::/a/b", (Some(2), Some(1.5))),
+            ("3:cpuset:/\n2:cpu,cpuacct:/a\n0::/a/b", (Some(1), Some(0.5))),
+            ("", (None, None)),
+        ] {
+            let ProcessCGroups(groups) = FromRead::from_read(text.as_bytes()).unwrap();
+            assert_eq!((version(&groups), cpu_quota_cores(&groups, files)), expected);
+        }
     }
 }

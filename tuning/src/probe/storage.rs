@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use ringbolt_io::mounts::{self, MOUNTED, Mount};
 use rustix::fs::{major, minor};
 
 use super::machine::read;
@@ -32,11 +33,11 @@ struct Device {
 /// Inspects the absolute path `directory`. The caller has found out `direct_io` and
 /// `copies_on_write` with a file in it.
 pub fn inspect(directory: &Path, direct_io: bool, copies_on_write: bool) -> Disk {
-    let mounts = read("/proc/self/mountinfo").unwrap_or_default();
-    let (file_system, source) = mount_of(&mounts, directory).unwrap_or(("unknown", ""));
+    let mount = mount_of(mounts::read(MOUNTED), directory);
+    let file_system = mount.as_ref().map_or("unknown", |mount| &mount.file_system);
     // btrfs reports an anonymous device for its files, so the mount's source is tried too.
     let device = fs::metadata(directory).ok().and_then(|metadata| find_device(metadata.dev()));
-    let device = device.or_else(|| find_device(fs::metadata(source).ok()?.rdev()));
+    let device = device.or_else(|| find_device(fs::metadata(&mount.as_ref()?.source).ok()?.rdev()));
     let space = rustix::fs::statvfs(directory).ok().filter(|space| space.f_blocks > 0);
     Disk {
         directory: directory.to_string_lossy().into_owned(),
@@ -51,18 +52,10 @@ pub fn inspect(directory: &Path, direct_io: bool, copies_on_write: bool) -> Disk
     }
 }
 
-/// The type and source of the mount that holds `path` (`proc_pid_mountinfo(5)`).
-fn mount_of<'a>(mounts: &'a str, path: &Path) -> Option<(&'a str, &'a str)> {
-    let candidates = mounts.lines().filter_map(|line| {
-        let (mount, file_system) = line.split_once(" - ")?;
-        let escapes = [("\\040", " "), ("\\011", "\t"), ("\\012", "\n"), ("\\134", "\\")];
-        let point = mount.split(' ').nth(4)?.to_owned();
-        let point = escapes.iter().fold(point, |point, (from, to)| point.replace(from, to));
-        let mut fields = file_system.split(' ');
-        path.starts_with(&point).then_some((point.len(), (fields.next()?, fields.next()?)))
-    });
-    // Of several mounts at one point, the last hides the others.
-    candidates.max_by_key(|(length, _)| *length).map(|(_, mount)| mount)
+/// The mount that holds `path`. Of several mounts at one point, the last hides the others.
+fn mount_of(mounts: Vec<Mount>, path: &Path) -> Option<Mount> {
+    let holders = mounts.into_iter().filter(|mount| path.starts_with(&mount.point));
+    holders.max_by_key(|mount| mount.point.as_os_str().len())
 }
 
 fn find_device(number: u64) -> Option<Device> {
@@ -132,11 +125,14 @@ mod tests {
 
     #[test]
     fn the_longest_and_latest_mount_holds_a_path() {
-        let mounts = "1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n\
-            2 1 0:2 / /a\\040b rw - nfs4 host:/export rw\n\
-            3 1 0:3 / /a\\040b rw - tmpfs none rw";
-        assert_eq!(mount_of(mounts, Path::new("/a b/c")), Some(("tmpfs", "none")));
-        assert_eq!(mount_of(mounts, Path::new("/a bc")), Some(("ext4", "/dev/sda1")));
+        let table = [("/", "ext4"), ("/a b", "nfs4"), ("/a b", "tmpfs")];
+        let mount = |(point, file_system): (&str, &str)| Mount {
+            source: "none".into(),
+            point: point.into(),
+            file_system: file_system.into(),
+        };
+        assert_eq!(mount_of(table.map(mount).into(), "/a b/c".as_ref()), Some(mount(table[2])));
+        assert_eq!(mount_of(table.map(mount).into(), "/a bc".as_ref()), Some(mount(table[0])));
     }
 
     #[test]

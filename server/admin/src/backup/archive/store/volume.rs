@@ -2,12 +2,10 @@
 //! healthy there, be lost together with the server, and be hidden once the volume is back. Any
 //! backups that are there already may be outdated, so they are not read either.
 
-use std::ffi::OsString;
-use std::fs;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 
-const MOUNTED: &str = "/proc/self/mounts";
+use ringbolt_io::mounts::{self, MOUNTED};
+
 const EXPECTED: &str = "/etc/fstab";
 
 /// The file system that holds a location.
@@ -77,29 +75,7 @@ fn mounted_for(path: &Path) -> Vec<PathBuf> {
 }
 
 fn mount_points(table: &str) -> Vec<PathBuf> {
-    parse_table(&fs::read(table).unwrap_or_default())
-}
-
-/// The mount points in a table of the format `fstab(5)`.
-fn parse_table(table: &[u8]) -> Vec<PathBuf> {
-    let point = |line: &[u8]| {
-        let mut fields = line.split(u8::is_ascii_whitespace).filter(|field| !field.is_empty());
-        fields.next().filter(|device| !device.starts_with(b"#"))?;
-        fields.next().filter(|point| point.starts_with(b"/")).map(unescape)
-    };
-    table.split(|byte| *byte == b'\n').filter_map(point).collect()
-}
-
-/// Decodes octal escapes, such as `\040` for a space.
-fn unescape(mut field: &[u8]) -> PathBuf {
-    let octal = |digits: &[u8]| u8::from_str_radix(str::from_utf8(digits).ok()?, 8).ok();
-    let mut path = Vec::new();
-    while let [byte, rest @ ..] = field {
-        let escaped = rest.get(..3).filter(|_| *byte == b'\\').and_then(octal);
-        path.push(escaped.unwrap_or(*byte));
-        field = if escaped.is_some() { &rest[3..] } else { rest };
-    }
-    OsString::from_vec(path).into()
+    mounts::read(table).into_iter().map(|mount| mount.point).collect()
 }
 
 #[cfg(test)]
@@ -107,15 +83,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_gives_its_mount_points() {
-        let table = b"# /dev/a /old ext4\nhost:/x \t/mnt/my\\040nfs nfs\n\n/dev/b none swap\n";
-        assert_eq!(parse_table(table), [Path::new("/mnt/my nfs")]);
-    }
-
-    #[test]
     fn a_location_needs_its_volume() {
-        let nfs = std::env::temp_dir().join(format!("ringbolt-volume-{}", std::process::id()));
-        fs::create_dir(&nfs).unwrap();
+        let directory = tempfile::tempdir().unwrap();
+        let nfs = directory.path();
         let both = [PathBuf::from("/"), nfs.canonicalize().unwrap()];
         let find = |below: &str, mounted: usize, expected: usize| {
             Volume::among(&nfs.join(below), &both[..mounted], &both[..expected])
@@ -126,7 +96,6 @@ mod tests {
         }
         assert!(find("backups/main", 1, 0).unwrap_err().contains("backups\" does not exist"));
         assert_eq!(find("backups", 1, 1), Ok(Volume { mount_point: "/".into() }));
-        assert!(Volume { mount_point: nfs.clone() }.require_mounted().is_err());
-        fs::remove_dir(&nfs).unwrap();
+        assert!(Volume { mount_point: nfs.into() }.require_mounted().is_err());
     }
 }
