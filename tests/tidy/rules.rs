@@ -83,25 +83,20 @@ const FORBIDDEN_IMPORTS: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The files below `engine/src/replica` that may use the struct `Replica` (the *wiring*). Every
-/// other file there is a *part*, which keeps its own state and must not.
+/// The files below `engine/src/replica` that may use the struct `Replica` (the *wiring*), as
+/// every module named `wiring` may. Every other file there is a *part*, which keeps its own state
+/// and must not.
 const REPLICA_WIRING: &[&str] = &[
-    "no_space.rs",
     "apply.rs",
     "barriers.rs",
     "cluster/catch_up.rs",
-    "cluster/claims.rs",
-    "cluster/disks.rs",
     "cluster/duties.rs",
     "cluster/forward.rs",
     "cluster/inbox.rs",
     "cluster/leadership.rs",
     "cluster/leases.rs",
     "cluster/members.rs",
-    "cluster/mixed/wiring/",
     "cluster/mod.rs",
-    "cluster/notes.rs",
-    "cluster/recovery.rs",
     "cluster/renewals.rs",
     "cluster/snapshot/",
     "export.rs",
@@ -170,7 +165,8 @@ pub fn module_arrows(source: &Source) -> Vec<String> {
 /// structs that hold most of it (`Cluster` and `Core`).
 pub fn replica_parts(source: &Source) -> Vec<String> {
     let Some(path) = source.path.strip_prefix("engine/src/replica/") else { return Vec::new() };
-    if source.is_test() || REPLICA_WIRING.iter().any(|wiring| path.starts_with(wiring)) {
+    let is_listed = REPLICA_WIRING.iter().any(|wiring| path.starts_with(wiring));
+    if source.is_test() || is_listed || path.contains("/wiring") {
         return Vec::new();
     }
     let names_replica = |line: &str| {

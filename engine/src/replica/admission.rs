@@ -8,7 +8,7 @@
 //! A full queue (PQ1) rejects a write with `TooManyRequests`. A caller that would rather wait for
 //! room checks [`has_room`] first, and then never gets that error.
 
-use super::disk_space::{DiskSpace, refusal};
+use super::disk::space::{DiskSpace, refusal};
 use super::proposals::{Proposal, Proposals};
 use crate::error::{Error, Reason};
 use crate::limits::{

@@ -33,7 +33,7 @@ use ringbolt_io::{Io, MonoTime, error_text};
 
 use super::checkpoint_queue::Place;
 use super::compactor::Compactor;
-use super::disk_loan::Loan;
+use super::disk::loan::Loan;
 use super::stage::Observation;
 use super::time_slice::{Fraction, Pace, TimeSlice};
 use crate::checkpoint::{self, Header, Section, Written};

@@ -14,15 +14,10 @@
 //! | part | decides |
 //! |---|---|
 //! | `lifecycle` | whether requests are accepted |
-//! | `admission`, `disk_space` | whether a write fits the limits, the quota and the disk |
+//! | `admission` | whether a write fits the limits, the quota and the disk |
 //! | `proposals` | what goes into a group commit, and what is retried |
 //! | `read_index` | when a linearizable read may proceed |
 //! | `lessor` | when a lease expires, and how a renewal is answered |
-//! | `disk_monitor` | whether the disk hangs or is full |
-//! | `disk_loan` | which deletes may use the WAL while no checkpoint fits |
-//! | `gone` | whether the directory was deleted or moved |
-//! | `fullness` | how close the limits are, and which slow readers lose their pins |
-//! | `space_alarm` | whether this process may clear the NOSPACE alarm |
 //! | `checkpointer`, `checkpoint_queue` | when to write a checkpoint |
 //! | `page_cache` | which files stay in the page cache for the next start |
 //! | `compactor`, `rebaser`, `time_slice` | the pace of history removal and of a rebase |
@@ -35,10 +30,18 @@
 //! | this file | the public interface; `stage` and `operations` have its measurements |
 //! | `turn`, `apply` | the loop |
 //! | `open`, `tasks` | startup, shutdown and background tasks; `crate::store` opens the files |
-//! | `no_space` | raises and clears the NOSPACE alarm |
 //! | `barriers` | lets a leader catch up with its followers before a local answer |
 //! | `publisher`, `export`, `log_export` | serve watchers, snapshots and backups |
-//! | `cluster` | peers; it has parts of its own |
+//!
+//! A subject with several parts has a folder, which holds its wiring too:
+//!
+//! | folder | subject |
+//! |---|---|
+//! | `disk` | a disk that hangs, is full or is gone |
+//! | `capacity` | the quota, the memory limit and the NOSPACE alarm |
+//! | `cluster` | peers: replication, membership, leadership and snapshots |
+//! | `history` | peers with another history, and members that have lost entries |
+//! | `keyspaces` | the same members in all keyspaces of a process |
 //!
 //! Invariants:
 //! - RP1 A proposal is acknowledged only after its entry is durable (as the mode defines it),
@@ -54,20 +57,18 @@
 mod admission;
 mod apply;
 mod barriers;
+mod capacity;
 mod checkpoint_queue;
 mod checkpointer;
 mod cluster;
 mod compactor;
-mod disk_loan;
-mod disk_monitor;
-mod disk_space;
+mod disk;
 mod export;
-mod fullness;
-mod gone;
+mod history;
+mod keyspaces;
 mod lessor;
 mod lifecycle;
 mod log_export;
-mod no_space;
 mod open;
 mod operations;
 mod page_cache;
@@ -75,7 +76,6 @@ mod proposals;
 mod publisher;
 mod read_index;
 mod rebaser;
-mod space_alarm;
 mod stage;
 mod tasks;
 #[cfg(test)]
@@ -110,20 +110,23 @@ pub use crate::store::config::{
 pub use crate::store::memory_limit::MemoryLimit;
 pub use crate::wal::Identity;
 pub use barriers::{leader_barrier, snapshot_barrier};
+pub use capacity::fullness::Resource;
 pub use cluster::{MixedStatus, NotFinished, Renewals, between_entries};
 pub use export::{Export, ExportError};
-pub use fullness::Resource;
 pub use log_export::{LogCursor, LogError};
 pub use operations::Operations;
 pub use proposals::{ProposalResult, Proposer, TimedResult};
 pub use stage::{Observation, StageTimes, WriteTimes};
 
 use admission::Admission;
+use capacity::fullness;
+use capacity::space_alarm::SpaceAlarm;
 use checkpointer::{Checkpointer, Store};
 use cluster::Cluster;
 use compactor::Compactor;
-use disk_monitor::DiskMonitor;
-use disk_space::DiskSpace;
+use disk::gone::DirectoryWatch;
+use disk::monitor::DiskMonitor;
+use disk::space::DiskSpace;
 use lessor::Lessor;
 use lifecycle::Lifecycle;
 use log_export::LogReaders;
@@ -138,7 +141,7 @@ pub struct Replica {
     config: ReplicaConfig,
     identity: Identity,
     lifecycle: Lifecycle,
-    directory: gone::DirectoryWatch,
+    directory: DirectoryWatch,
     /// A weak reference to this replica, for the tasks that a turn spawns.
     this: Weak<Replica>,
     /// A random number that identifies this process, in the envelopes of its log entries and to
@@ -156,7 +159,7 @@ pub struct Replica {
 
     /// Set while an alarm is proposed and not yet applied, so that it is proposed only once.
     is_alarm_pending: Cell<bool>,
-    space_alarm: space_alarm::SpaceAlarm,
+    space_alarm: SpaceAlarm,
     disk: RefCell<DiskMonitor>,
     memory: Option<MemoryGuard>,
     proposals: RefCell<Proposals>,

@@ -12,16 +12,17 @@ use ringbolt_io::local::until_cancelled;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, TaskHandle};
 
+use super::capacity::space_alarm::SpaceAlarm;
 use super::checkpointer::Checkpointer;
-use super::cluster::{Cluster, Histories, is_blank, raft_membership, warn_if_even};
+use super::cluster::{Cluster, is_blank, raft_membership, warn_if_even};
 use super::compactor::Compactor;
-use super::disk_monitor::DiskMonitor;
+use super::disk::monitor::DiskMonitor;
+use super::history::histories::Histories;
 use super::lessor::Lessor;
 use super::lifecycle::Lifecycle;
 use super::log_export::LogReaders;
 use super::proposals::Source;
 use super::rebaser::Rebaser;
-use super::space_alarm::SpaceAlarm;
 use super::turn::{Core, View};
 use super::{Replica, Signals, sleep_while, wait_for_result};
 use crate::auth::TokenTable;
@@ -177,7 +178,7 @@ impl Replica {
         let view = View { sole_voter, is_recovering: node.is_recovering(), ..View::default() };
         Ok(Rc::new_cyclic(|this| Replica {
             lifecycle: Lifecycle::default(),
-            directory: super::gone::DirectoryWatch::default(),
+            directory: super::disk::gone::DirectoryWatch::default(),
             this: this.clone(),
             run,
             last_request: Cell::new(run / 2),

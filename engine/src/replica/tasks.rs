@@ -9,20 +9,16 @@ use std::rc::Rc;
 use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime};
 
-use super::disk_space::refusal;
-use super::fullness::{Relief, Step};
+use super::capacity::fullness::{Relief, Step};
+use super::disk::space::refusal;
 use super::lessor::Lessor;
 use super::page_cache::PageCache;
 use super::proposals::{Proposal, Source};
 use super::rebaser::Job;
-use super::turn::Core;
-use super::{Mode, Observation, Replica, gone};
+use super::{Mode, Observation, Replica};
 use crate::error::Reason;
-use crate::limits::{
-    DIRECTORY_GONE_LOG_INTERVAL, IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK,
-    MEMORY_PEAK_INTERVAL,
-};
-use crate::peer::{self, frame::Room};
+use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, MEMORY_PEAK_INTERVAL};
+use crate::peer::frame::Room;
 use crate::state::quota::adds_data;
 use crate::store::storage::ceiling_for;
 
@@ -61,56 +57,6 @@ impl Replica {
         }
     }
 
-    /// Takes the member out of service for as long as its directory is gone. See `gone`.
-    async fn watch_directory(self: Rc<Self>) {
-        let Some(wal) = self.wal() else { return };
-        let (keyspace, network) = (&self.config.cluster.keyspace, &self.cluster.network);
-        let refuse_pending = || {
-            self.proposals.borrow_mut().fail_all(&Reason::DirectoryGone.into());
-            self.reads.borrow_mut().fail_all(&Reason::DirectoryGone.into());
-            self.signals.turn.notify();
-        };
-        while !self.lifecycle.has_failed() {
-            let missing = match self.directory.await_proof(&self.io, &wal).await {
-                _ if self.lifecycle.has_failed() => return,
-                Ok(missing) => missing,
-                Err(failure) => {
-                    self.lifecycle.fail_in_log(failure.to_string());
-                    return self.stop(failure.to_string());
-                }
-            };
-            let log = || gone::log(&self.config, &missing, self.state().mvcc.revision());
-            self.lifecycle.note_gone();
-            (self.config.on_directory_gone)(true);
-            refuse_pending();
-            log();
-            if let Some(successor) = self.hand_over().await {
-                tracing::info!(keyspace, "successor-id" = %successor, "handed over leadership");
-            }
-            // To its peers, the member is cut off from here on. That needs no support from etcd or
-            // from an earlier release, and no leader can offer a snapshot to replace the state.
-            peer::pause(network, "the data directory was deleted or moved");
-            forget_leader(&self.core, &self.signals.turn);
-            refuse_pending();
-
-            let mut back = std::pin::pin!(self.directory.await_return(&self.io));
-            while self.io.timeout(DIRECTORY_GONE_LOG_INTERVAL, &mut back).await.is_none() {
-                log();
-            }
-
-            tracing::info!(keyspace, "the data directory is back; this member resumes");
-            {
-                let Core { node, campaign, .. } = &mut *self.core.borrow_mut();
-                node.set_retired(false);
-                *campaign = node.is_sole_voter();
-            }
-            network.is_paused.set(false);
-            (self.config.on_directory_gone)(false);
-            self.lifecycle.note_back();
-            self.signals.turn.notify();
-        }
-    }
-
     /// The main task: runs a turn whenever one is requested. A wake-up queues this task behind all
     /// tasks that are already runnable, so their proposals join the same group commit.
     async fn run(self: Rc<Self>) {
@@ -141,7 +87,7 @@ impl Replica {
             if self.lifecycle.is_gone() {
                 // A message that arrived before the pause may have named a leader since.
                 if self.cluster.network.is_paused.get() && self.has_leader() {
-                    forget_leader(&self.core, &self.signals.turn);
+                    self.forget_leader();
                 }
                 self.tell_siblings();
                 continue;
@@ -348,13 +294,4 @@ async fn checkpoint_after_shrinking(replica: Rc<Replica>) {
             checkpointer.renew();
         }
     }
-}
-
-/// Keeps a member without its directory from leading, following or campaigning.
-fn forget_leader(core: &RefCell<Core>, turn: &Notify) {
-    let node = &mut core.borrow_mut().node;
-    node.set_retired(true);
-    node.step_down();
-    node.report_lost(node.status().leader);
-    turn.notify();
 }

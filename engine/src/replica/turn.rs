@@ -12,7 +12,8 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::Replica;
 use super::apply::{ApplyState, Committed, Outcome};
-use super::cluster::{Offer, Recent};
+use super::cluster::Offer;
+use super::disk::latency::Recent;
 use super::proposals::{Batch, Proposal};
 use super::stage::{AppendTimes, Observation, WriteTimes};
 use crate::error::Error;

@@ -18,7 +18,7 @@ use crate::limits::{PROPOSALS_BYTES_MAX, PROPOSALS_RESERVED, PROPOSALS_WAITING_M
 use crate::peer::frame::Frame;
 use crate::peer::{LinkEnd, Network};
 use crate::replica::Replica;
-use crate::replica::disk_space::refusal;
+use crate::replica::disk::space::refusal;
 use crate::replica::proposals::{Proposal, Source};
 use crate::replica::turn::Core;
 use crate::state::quota::adds_data;

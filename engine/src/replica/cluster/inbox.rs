@@ -9,7 +9,6 @@ use ringbolt_consensus::{Inputs, Loss, Message, MessageKind};
 use ringbolt_io::MonoTime;
 use ringbolt_proto::etcdserverpb::{AlarmRequest, AlarmType, alarm_request::AlarmAction};
 
-use super::intake::{Facts, follower_bytes, log_bytes_max};
 use super::members::has_saved_list;
 use crate::limits::{
     COMMIT_REST_TICKS, PEER_STATUS_INTERVAL, RAFT_LOG_FOLLOWER_DIVISOR, REVISIONS_UNKNOWN_MAX,
@@ -17,7 +16,8 @@ use crate::limits::{
 };
 use crate::peer::frame::{Frame, Refusal, Room, Status};
 use crate::peer::{Event, LinkEnd, Network, Standing, await_loss};
-use crate::replica::disk_space::wal_bytes;
+use crate::replica::capacity::intake::{Facts, follower_bytes, log_bytes_max};
+use crate::replica::disk::space::wal_bytes;
 use crate::replica::lessor::Question;
 use crate::replica::proposals::Source;
 use crate::replica::turn::{Core, View};

@@ -71,7 +71,7 @@ impl Replica {
         Ok(())
     }
 
-    pub(super) fn on_refused(&self, change: &MemberChange, reason: Reason) {
+    pub(in crate::replica) fn on_refused(&self, change: &MemberChange, reason: Reason) {
         if matches!(change, MemberChange::Promote(_)) {
             self.observe(&Observation::PromotionRefused(reason));
         }
@@ -247,7 +247,7 @@ impl Replica {
     /// Waits until a quorum of the present list has saved it, or all connected voters if those are
     /// fewer, as after the addition of a second voter. An etcd member does not report this, and
     /// counts as having saved it.
-    pub(super) async fn wait_for_saved_list(&self) -> Result<(), Reason> {
+    pub(in crate::replica) async fn wait_for_saved_list(&self) -> Result<(), Reason> {
         let (members, network) = (self.members().clone(), &self.cluster.network);
         let mut voters: Vec<_> = members.voters().map(|voter| voter.id).collect();
         voters.retain(|id| *id == self.identity.member_id || network.active_since(*id).is_some());
@@ -261,7 +261,7 @@ impl Replica {
 }
 
 /// Whether a member is known to have the list of `version`, or a later one, in its file.
-pub(super) fn has_saved_list(replica: &Replica, id: MemberId, version: u64) -> bool {
+pub(in crate::replica) fn has_saved_list(replica: &Replica, id: MemberId, version: u64) -> bool {
     if id == replica.identity.member_id {
         return replica.cluster.record.is_saved(|it| it.members.version >= version);
     }

@@ -1,20 +1,15 @@
-//! The modules that a replica needs only if it has peers, or if its process runs other keyspaces.
+//! The modules that a replica needs only if it has peers.
 //!
 //! As in the parent module, a *part* makes decisions and cannot reach the replica. Its *wiring*
 //! gathers the facts and acts on the decisions.
 //!
 //! | part | decides | its wiring |
 //! |---|---|---|
-//! | `histories` | whether a peer has another history, or has lost entries | `claims` |
-//! | `health` | when a leader with a hung or full disk hands over, and to whom | `disks` |
-//! | `latency` | which followers may not commit ahead of the leader | `disks` |
-//! | `intake` | whether a follower has the memory for more entries | `inbox` |
 //! | `fallout` | whether a follower is stuck behind its leader | this file |
 //! | `clocks` | whether a peer's wall clock has drifted | this file |
 //! | `commit` | when an idle member stores its commit index | `inbox` |
 //! | `jump` | when a restored store's term and revision move ahead | `duties` |
 //! | `hashes` | which member is corrupt | `inbox` |
-//! | `keyspaces`, `follow` | how all keyspaces keep the same members | `notes` |
 //!
 //! | other wiring | job |
 //! |---|---|
@@ -26,34 +21,23 @@
 //! | `leases`, `renewals` | pass requests to the `lessor`, and pipeline a keep-alive stream |
 //! | `catch_up` | sends old entries or a snapshot to a follower that is behind |
 //! | `snapshot` | receives and installs such a snapshot on the follower |
-//! | `recovery` | finishes a recovery, and deletes the damaged files that were set aside |
 //! | `mixed` | runs this member in a cluster with etcd members |
 //!
 //! Outside `mixed`, the modules ask `LogFormat` and `Protocol` what a mixed cluster allows.
 
 mod catch_up;
-mod claims;
 mod clocks;
 mod commit;
-mod disks;
 mod duties;
 mod fallout;
-mod follow;
 mod forward;
 mod hashes;
-mod health;
-mod histories;
 mod inbox;
-mod intake;
 mod jump;
-mod keyspaces;
-mod latency;
 mod leadership;
 mod leases;
 mod members;
 mod mixed;
-mod notes;
-mod recovery;
 mod renewals;
 mod snapshot;
 
@@ -65,6 +49,10 @@ use std::time::Duration;
 use ringbolt_io::local::{Notify, Promise};
 use ringbolt_io::{Io, MonoTime, WallTime};
 
+use super::capacity::intake::Intake;
+use super::disk::health::Health;
+use super::disk::latency::Recent;
+use super::history::histories::Histories;
 use super::turn::View;
 use super::{Replica, ReplicaConfig};
 use crate::error::Reason;
@@ -76,28 +64,27 @@ use crate::store::member_record::MemberRecord;
 use crate::types::MemberId;
 
 pub(super) use hashes::Hashes;
-pub(super) use histories::Histories;
 pub(super) use inbox::is_blank;
-pub(super) use latency::Recent;
 pub use leases::between_entries;
-pub(super) use members::{raft_membership, warn_if_even};
+pub(super) use members::{has_saved_list, raft_membership, warn_if_even};
 pub use mixed::{MixedStatus, NotFinished};
 pub use renewals::Renewals;
 pub(super) use snapshot::Offer;
+pub(super) use snapshot::disk_room::DiskRoom;
 
 /// What a replica knows about its cluster, apart from Raft's own state.
 pub(super) struct Cluster {
     pub(super) network: Rc<Network>,
     pub(super) record: MemberRecord,
     pub(super) histories: RefCell<Histories>,
-    pub(super) health: health::Health,
-    pub(super) intake: intake::Intake,
+    pub(super) health: Health,
+    pub(super) intake: Intake,
     fallout: fallout::Fallout,
     pub(super) commit: commit::CommitRecord,
     pub(super) mixed: mixed::Mixed,
     /// The size of the files that are set aside.
     pub(super) set_aside_bytes: Cell<u64>,
-    peers: RefCell<BTreeMap<MemberId, PeerState>>,
+    pub(super) peers: RefCell<BTreeMap<MemberId, PeerState>>,
     /// The size of the largest entry that this member and all known peers can store.
     pub(super) entry_bytes_max: Cell<usize>,
     status_sent: Cell<MonoTime>,
@@ -105,7 +92,7 @@ pub(super) struct Cluster {
     lease_tasks: Rc<()>,
     /// Counts the unanswered keep-alives of all streams: each holds a clone.
     renewals: Rc<()>,
-    is_removed: Cell<bool>,
+    pub(super) is_removed: Cell<bool>,
     removal_waiters: RefCell<Vec<Promise<()>>>,
     /// Set if the member list must be announced at the end of the turn.
     pub(super) members_changed: Cell<bool>,
@@ -130,18 +117,18 @@ pub(super) struct Counters {
 }
 
 #[derive(Default)]
-struct PeerState {
+pub(super) struct PeerState {
     /// The peer's latest status frame.
-    status: Option<Status>,
+    pub(super) status: Option<Status>,
     /// When that status arrived, and this member's commit index at that time.
-    status_arrival: (MonoTime, u64),
-    round_trips: Recent,
+    pub(super) status_arrival: (MonoTime, u64),
+    pub(super) round_trips: Recent,
     clock: clocks::PeerClock,
     /// When its disk was last known to hang.
-    hung_at: Option<MonoTime>,
+    pub(super) hung_at: Option<MonoTime>,
     /// The version of the member list that the peer has saved to its file. It is also taken from a
     /// status that arrives before this member knows that list.
-    saved_version: u64,
+    pub(super) saved_version: u64,
     /// The peer's process id and the sequence number of the last command that it forwarded, to skip
     /// duplicates.
     forwarded: (u64, u64),
@@ -155,8 +142,8 @@ impl Cluster {
             network,
             record,
             histories: RefCell::new(histories),
-            health: health::Health::default(),
-            intake: intake::Intake::default(),
+            health: Health::default(),
+            intake: Intake::default(),
             fallout: fallout::Fallout::default(),
             commit: commit::CommitRecord::default(),
             mixed: mixed::Mixed::default(),

@@ -19,26 +19,26 @@ use ringbolt_io::Io;
 
 use crate::limits::WAL_SEGMENTS_SPARE;
 use crate::replica::checkpointer::Checkpointer;
-use crate::replica::cluster::health::Health;
+use crate::replica::disk::health::Health;
 use crate::store::config::ReplicaConfig;
 use crate::store::storage::wal_config;
 use crate::wal::Wal;
 
 /// The parts of a replica that decide whether a snapshot fits its disk.
 #[derive(Clone, Copy)]
-pub(in crate::replica::cluster) struct DiskRoom<'a> {
-    pub(in crate::replica::cluster) config: &'a ReplicaConfig,
-    pub(in crate::replica::cluster) wal: &'a Wal,
-    pub(in crate::replica::cluster) checkpointer: &'a Checkpointer,
-    pub(in crate::replica::cluster) health: &'a Health,
+pub(in crate::replica) struct DiskRoom<'a> {
+    pub(in crate::replica) config: &'a ReplicaConfig,
+    pub(in crate::replica) wal: &'a Wal,
+    pub(in crate::replica) checkpointer: &'a Checkpointer,
+    pub(in crate::replica) health: &'a Health,
     /// A member of a mixed cluster cannot fetch the store again after a restart.
-    pub(in crate::replica::cluster) is_mixed: bool,
+    pub(in crate::replica) is_mixed: bool,
 }
 
 impl DiskRoom<'_> {
     /// If the state has outgrown the disk, the size of the largest snapshot that this member can
     /// make room for.
-    pub(in crate::replica::cluster) fn snapshot_bytes_max(self) -> Option<u64> {
+    pub(in crate::replica) fn snapshot_bytes_max(self) -> Option<u64> {
         let beside = self.wal.checkpoint_bytes_max()?;
         let may_delete = !self.health.is_needed() && !self.is_mixed;
         let Some((_, old_bytes)) = self.checkpointer.last_file().filter(|_| may_delete) else {

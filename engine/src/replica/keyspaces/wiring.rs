@@ -2,19 +2,19 @@
 //!
 //! The keyspaces may live on different shards, so they cannot read each other's state. `default`
 //! sends its member list and its table of keyspaces to the others, and each of them reports back on
-//! its own Raft group. `keyspaces` (in `default`) and `follow` (in the others) make the decisions
-//! from these notes, and this module carries them out.
+//! its own Raft group. `others` (in `default`) and `follow` (in the rest) make the decisions from
+//! these notes, and this module carries them out.
 
 use std::cell::Ref;
 use std::rc::Rc;
 use std::time::Duration;
 
 use super::follow::Follower;
-use super::keyspaces::{Obstacle, Others};
-use super::members::has_saved_list;
+use super::others::{Obstacle, Others};
 use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, KEYSPACE_POLL_INTERVAL};
 use crate::peer::siblings::{Group, Reference};
+use crate::replica::cluster::has_saved_list;
 use crate::replica::proposals::Source;
 use crate::replica::{Bootstrap, Mode, Replica, wait_for_result};
 use crate::state::{Command, MemberChange, Members, Reply};
@@ -41,11 +41,11 @@ impl Replica {
     }
 
     /// Whether this is a keyspace other than `default`.
-    pub(super) fn follows_default(&self) -> bool {
+    pub(in crate::replica) fn follows_default(&self) -> bool {
         self.config.cluster.bootstrap == Bootstrap::Follow
     }
 
-    pub(super) fn other_keyspaces(&self) -> Others<'_> {
+    pub(in crate::replica) fn other_keyspaces(&self) -> Others<'_> {
         let (Replica { io, config, .. }, own) = (self, self.identity.member_id);
         let reports = self.cluster.network.siblings.reports.borrow();
         Others { io, config, own, reports, state: self.state(), members: self.members() }
@@ -53,7 +53,7 @@ impl Replica {
 
     /// The facts from which a keyspace other than `default` makes its decisions; `None` until
     /// `default` has sent a note.
-    pub(super) fn as_follower(&self) -> Option<Follower<'_>> {
+    pub(in crate::replica) fn as_follower(&self) -> Option<Follower<'_>> {
         assert!(self.follows_default(), "FO1: the reference is this keyspace's own");
         let reference = self.cluster.network.siblings.reference.borrow();
         Some(Follower {

@@ -10,12 +10,12 @@ use std::cell::RefCell;
 use ringbolt_consensus::Entry;
 use ringbolt_io::MonoTime;
 
-use super::checkpointer::Checkpointer;
-use super::disk_loan::frees_little;
-use super::disk_monitor::{DiskMonitor, SpaceSample};
-use super::proposals::Proposal;
+use super::loan::frees_little;
+use super::monitor::{DiskMonitor, SpaceSample};
 use crate::error::Reason;
 use crate::limits::{DISK_TOMBSTONES_MAX, SPACE_WAIT_MAX, WAL_TAIL_RESERVE_BYTES};
+use crate::replica::checkpointer::Checkpointer;
+use crate::replica::proposals::Proposal;
 use crate::state::quota::adds_data;
 use crate::state::{Command, State};
 use crate::wal::{ENTRY_OVERHEAD_BYTES, Wal};
@@ -26,17 +26,17 @@ const LAST_BYTES: u64 = WAL_TAIL_RESERVE_BYTES / 4;
 
 /// The parts of a replica that know about space.
 #[derive(Clone, Copy)]
-pub(super) struct DiskSpace<'a> {
-    pub(super) wal: &'a Wal,
-    pub(super) checkpointer: &'a Checkpointer,
-    pub(super) disk: &'a RefCell<DiskMonitor>,
+pub(in crate::replica) struct DiskSpace<'a> {
+    pub(in crate::replica) wal: &'a Wal,
+    pub(in crate::replica) checkpointer: &'a Checkpointer,
+    pub(in crate::replica) disk: &'a RefCell<DiskMonitor>,
 }
 
 impl DiskSpace<'_> {
     /// Whether the disk has space for a write of `bytes` after `ahead` bytes of others, or may get
     /// it soon. Only `update` changes how long writes have waited.
     #[inline]
-    pub(super) fn space_for(self, ahead: usize, bytes: usize) -> bool {
+    pub(in crate::replica) fn space_for(self, ahead: usize, bytes: usize) -> bool {
         self.wal.can_hold(bytes)
             && (!self.disk.borrow().has_waited()
                 || self.wal.admits_write(ahead.saturating_add(bytes)))
@@ -45,7 +45,7 @@ impl DiskSpace<'_> {
     /// Whether a write of `bytes`, after `ahead` bytes of others, may be queued. If space is short,
     /// this requests a checkpoint.
     #[inline]
-    pub(super) fn admits(self, state: &State, ahead: usize, bytes: usize) -> bool {
+    pub(in crate::replica) fn admits(self, state: &State, ahead: usize, bytes: usize) -> bool {
         if self.space_for(ahead, bytes) {
             return true;
         }
@@ -58,14 +58,14 @@ impl DiskSpace<'_> {
     /// Reserves the space for a checkpoint of `state` plus `sent_bytes` of unapplied entries.
     /// Returns by how much the state can still grow, which limits the writes that add data in the
     /// next batch.
-    pub(super) fn reserve(self, state: &State, sent_bytes: usize) -> u64 {
+    pub(in crate::replica) fn reserve(self, state: &State, sent_bytes: usize) -> u64 {
         self.wal.set_tombstone_bytes(state.mvcc.tombstone_bytes(DISK_TOMBSTONES_MAX));
         self.wal.reserve_checkpoint_space(state.checkpoint_bytes() + sent_bytes as u64);
         self.wal.growth_left_bytes()
     }
 
     /// Tells the monitor of the WAL's space. `first` is the oldest queued proposal.
-    pub(super) fn update(self, now: MonoTime, first: Option<&Proposal>) {
+    pub(in crate::replica) fn update(self, now: MonoTime, first: Option<&Proposal>) {
         let wal = self.wal;
         let sample = SpaceSample {
             is_short: wal.is_short_of_space(),
@@ -80,7 +80,7 @@ impl DiskSpace<'_> {
     }
 
     /// Notes that a write of `bytes` was refused. The first refusal of a shortage is logged.
-    pub(super) fn count_refusal(self, bytes: usize) {
+    pub(in crate::replica) fn count_refusal(self, bytes: usize) {
         if !self.wal.can_hold(bytes) {
             let directory = self.wal.directory().display();
             return tracing::warn!(%directory, bytes, "refused a write larger than the free space");
@@ -105,7 +105,7 @@ impl DiskSpace<'_> {
 
     /// Tries to end a shortage while no write arrives: `state` may have shrunk meanwhile.
     /// `is_needed` is true if no quorum has disk space without this member.
-    pub(super) fn relieve(self, state: &State, is_needed: bool) {
+    pub(in crate::replica) fn relieve(self, state: &State, is_needed: bool) {
         if self.wal.is_short_of_space() {
             // Release again: the last checkpoint may have kept segments for a follower, and no
             // further checkpoint is due that would release them.
@@ -126,7 +126,12 @@ impl DiskSpace<'_> {
     /// Whether the WAL has capacity for `next` after `batch_bytes` of other entries. If it has none
     /// because the disk is full, this asks for a checkpoint, or for a segment if none fits. The
     /// proposal then stays queued, and the WAL requests a turn when it has capacity again.
-    pub(super) fn fits(self, state: &RefCell<State>, batch_bytes: usize, next: &Proposal) -> bool {
+    pub(in crate::replica) fn fits(
+        self,
+        state: &RefCell<State>,
+        batch_bytes: usize,
+        next: &Proposal,
+    ) -> bool {
         let (wal, loan) = (self.wal, &self.checkpointer.loan);
         if !wal.admits_write(batch_bytes + next.bytes) && adds_data(&next.command) {
             self.checkpointer.request_space();
@@ -166,7 +171,12 @@ impl DiskSpace<'_> {
 
     /// Whether `first` is a small delete that has waited in vain while no checkpoint fits. It must
     /// leave the queue, or it would hold up the deletes that can end the shortage.
-    pub(super) fn is_at_limit(self, state: &State, now: MonoTime, first: &Proposal) -> bool {
+    pub(in crate::replica) fn is_at_limit(
+        self,
+        state: &State,
+        now: MonoTime,
+        first: &Proposal,
+    ) -> bool {
         self.checkpointer.loan.segments().is_some()
             && now.since(first.queued) >= SPACE_WAIT_MAX
             && !adds_data(&first.command)
@@ -180,7 +190,7 @@ impl DiskSpace<'_> {
     /// The follower borrows a segment from its checkpoint reserve only if it `is_needed` for a
     /// quorum. Otherwise it keeps the reserve for the snapshot that it gets once the others have
     /// deleted keys.
-    pub(super) fn limit_entries(
+    pub(in crate::replica) fn limit_entries(
         self,
         state: &State,
         entries: &mut Vec<Entry>,
@@ -222,11 +232,11 @@ impl DiskSpace<'_> {
 }
 
 /// The error for the client of a write that `wal` does not admit.
-pub(super) fn refusal(wal: &Wal) -> Reason {
+pub(in crate::replica) fn refusal(wal: &Wal) -> Reason {
     if wal.fault().is_some() { Reason::CannotCreateFile } else { Reason::NoSpace }
 }
 
 /// The size of `entries` as WAL records.
-pub(super) fn wal_bytes(entries: &[Entry]) -> usize {
+pub(in crate::replica) fn wal_bytes(entries: &[Entry]) -> usize {
     entries.iter().map(|entry| ENTRY_OVERHEAD_BYTES + entry.data.len()).sum()
 }

@@ -4,10 +4,10 @@
 //! it also raises the alarm when its memory is used up. `space_alarm` decides when the member may
 //! clear the alarm without the operator.
 
-use super::proposals::Source;
-use super::{Replica, Resource};
 use crate::error::Reason;
 use crate::mvcc::{Kind, Mvcc};
+use crate::replica::proposals::Source;
+use crate::replica::{Replica, Resource};
 use crate::state::Command;
 use crate::state::quota::cost_bytes;
 use crate::store::memory_limit::{MemoryGuard, Shortage};
@@ -34,7 +34,7 @@ impl Replica {
 
     /// Refuses a command that adds data while memory is short.
     #[inline]
-    pub(super) fn admit_to_memory(&self, command: &Command) -> Result<(), Reason> {
+    pub(in crate::replica) fn admit_to_memory(&self, command: &Command) -> Result<(), Reason> {
         let Some(memory) = &self.memory else { return Ok(()) };
         let (cost, pending) = (cost_bytes(command), self.proposals.borrow().bytes() as u64);
         if cost > 0
@@ -51,7 +51,7 @@ impl Replica {
     /// catches up after its start raises no alarm, because the cluster's store may have shrunk
     /// since.
     #[cold]
-    pub(super) fn on_memory_shortage(&self, memory: &MemoryGuard, shortage: Shortage) {
+    pub(in crate::replica) fn on_memory_shortage(&self, memory: &MemoryGuard, shortage: Shortage) {
         if shortage == Shortage::Process && self.cluster.intake.is_returning(self.io.now()) {
             return;
         }
@@ -64,7 +64,7 @@ impl Replica {
     }
 
     /// Clears the alarm that this process has raised for its memory, once there is a clear margin.
-    pub(super) fn tick_no_space_alarm(&self) {
+    pub(in crate::replica) fn tick_no_space_alarm(&self) {
         // Do nothing without a leader: the proposal would wait, and could take effect when memory
         // is short again.
         let Some(memory) = self.memory.as_ref().filter(|_| self.view.get().leader != 0) else {

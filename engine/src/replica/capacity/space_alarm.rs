@@ -22,45 +22,45 @@ use crate::store::memory_limit::MemoryGuard;
 use crate::types::MemberId;
 
 /// What this process knows about the NOSPACE alarm that has its member's id.
-pub(super) struct SpaceAlarm {
+pub(in crate::replica) struct SpaceAlarm {
     member: MemberId,
     is_for_memory: Cell<bool>,
     has_room_since: Cell<Option<MonoTime>>,
 }
 
 impl SpaceAlarm {
-    pub(super) fn new(member: MemberId) -> SpaceAlarm {
+    pub(in crate::replica) fn new(member: MemberId) -> SpaceAlarm {
         SpaceAlarm { member, is_for_memory: Cell::new(false), has_room_since: Cell::new(None) }
     }
 
     /// The command that raises the alarm, because `resource` is used up.
-    pub(super) fn raise(&self, resource: Resource) -> Command {
+    pub(in crate::replica) fn raise(&self, resource: Resource) -> Command {
         self.is_for_memory.set(resource == Resource::Memory);
         self.has_room_since.set(None);
         State::no_space_alarm(self.member)
     }
 
     /// The command that clears the alarm.
-    pub(super) fn clear(&self) -> Command {
+    pub(in crate::replica) fn clear(&self) -> Command {
         let (action, alarm) = (AlarmAction::Deactivate as i32, AlarmType::Nospace as i32);
         Command::Alarm(AlarmRequest { action, member_id: self.member.0, alarm })
     }
 
     /// Called for an applied alarm command that this process has not proposed by itself. If someone
     /// else has raised this member's alarm, it is no longer ours to clear.
-    pub(super) fn on_foreign(&self, command: &Command) {
+    pub(in crate::replica) fn on_foreign(&self, command: &Command) {
         if *command == State::no_space_alarm(self.member) {
             self.is_for_memory.set(false);
         }
     }
 
-    pub(super) fn is_raised(&self, state: &State) -> bool {
+    pub(in crate::replica) fn is_raised(&self, state: &State) -> bool {
         state.alarms.iter().any(|alarm| alarm == (AlarmType::Nospace as i32, self.member))
     }
 
     /// Called at each tick. Returns whether to propose the end of the alarm, and does so again
     /// later in case that proposal is lost.
-    pub(super) fn should_clear(
+    pub(in crate::replica) fn should_clear(
         &self,
         now: MonoTime,
         memory: &MemoryGuard,

@@ -31,10 +31,10 @@ use crate::wal::Ticket;
 
 /// The last durable WAL append and the applied index. As long as the disk works, at least one of
 /// the two advances.
-pub(super) type Progress = (Ticket, u64);
+pub(in crate::replica) type Progress = (Ticket, u64);
 
 #[derive(Default)]
-pub(super) struct DiskMonitor {
+pub(in crate::replica) struct DiskMonitor {
     election_timeout: Duration,
     /// The progress at the previous tick, if work was waiting for the disk then.
     waiting_at: Option<Progress>,
@@ -54,22 +54,27 @@ pub(super) struct DiskMonitor {
 
 /// What the WAL's space looks like at one moment.
 #[derive(Clone, Copy)]
-pub(super) struct SpaceSample {
+pub(in crate::replica) struct SpaceSample {
     /// The spare segments or the checkpoint reserve are incomplete.
-    pub(super) is_short: bool,
+    pub(in crate::replica) is_short: bool,
     /// The smallest write still fits.
-    pub(super) admits_writes: bool,
+    pub(in crate::replica) admits_writes: bool,
     /// The oldest queued write does not fit.
-    pub(super) holds_write: bool,
+    pub(in crate::replica) holds_write: bool,
 }
 
 impl DiskMonitor {
-    pub(super) fn new(election_timeout: Duration) -> DiskMonitor {
+    pub(in crate::replica) fn new(election_timeout: Duration) -> DiskMonitor {
         DiskMonitor { election_timeout, ..DiskMonitor::default() }
     }
 
     /// Notes a tick of `interval`. `waiting_at` is `None` if no work waits for the disk.
-    pub(super) fn tick(&mut self, now: MonoTime, interval: Duration, waiting_at: Option<Progress>) {
+    pub(in crate::replica) fn tick(
+        &mut self,
+        now: MonoTime,
+        interval: Duration,
+        waiting_at: Option<Progress>,
+    ) {
         let is_stuck = waiting_at.is_some() && waiting_at == self.waiting_at;
         self.waiting_at = waiting_at;
         self.stall = if is_stuck { self.stall + interval } else { Duration::ZERO };
@@ -79,7 +84,7 @@ impl DiskMonitor {
     }
 
     /// Advances the state. Returns the number of refused writes if a shortage has ended.
-    pub(super) fn note_space(&mut self, now: MonoTime, sample: SpaceSample) -> u64 {
+    pub(in crate::replica) fn note_space(&mut self, now: MonoTime, sample: SpaceSample) -> u64 {
         let SpaceSample { is_short, admits_writes, holds_write } = sample;
         let mut refusals = 0;
         if !admits_writes || holds_write {
@@ -106,24 +111,24 @@ impl DiskMonitor {
 
     /// Whether a write has had to wait for space, and that shortage has not ended.
     #[inline]
-    pub(super) fn is_blocked(&self) -> bool {
+    pub(in crate::replica) fn is_blocked(&self) -> bool {
         self.blocked_since.is_some()
     }
 
     /// Whether a write that finds no space is refused at once.
     #[inline]
-    pub(super) fn has_waited(&self) -> bool {
+    pub(in crate::replica) fn has_waited(&self) -> bool {
         self.has_waited
     }
 
     /// Counts a refused write. Returns whether it is the first of this shortage.
-    pub(super) fn count_refusal(&mut self) -> bool {
+    pub(in crate::replica) fn count_refusal(&mut self) -> bool {
         self.refusals += 1;
         self.refusals == 1
     }
 
     /// Whether the current shortage makes this member refuse writes.
-    pub(super) fn is_refusing(&self) -> bool {
+    pub(in crate::replica) fn is_refusing(&self) -> bool {
         self.refusals > 0 || self.room == Room::Exhausted
     }
 
@@ -133,16 +138,16 @@ impl DiskMonitor {
     }
 
     /// For how long work has waited for the disk without any progress.
-    pub(super) fn stall(&self) -> Duration {
+    pub(in crate::replica) fn stall(&self) -> Duration {
         self.stall
     }
 
     /// The state of the free space, and for how long it has been the same.
-    pub(super) fn room(&self, now: MonoTime) -> (Room, Duration) {
+    pub(in crate::replica) fn room(&self, now: MonoTime) -> (Room, Duration) {
         (self.room, now.since(self.room_since))
     }
 
-    pub(super) fn health(&self) -> DiskHealth {
+    pub(in crate::replica) fn health(&self) -> DiskHealth {
         DiskHealth {
             stall: self.longest.0,
             is_hung: self.stall >= self.election_timeout,

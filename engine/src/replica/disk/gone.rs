@@ -31,19 +31,19 @@ use crate::wal::{Failure, Wal};
 
 /// Watches the data directory and the WAL directory.
 #[derive(Default)]
-pub(super) struct DirectoryWatch {
+pub(in crate::replica) struct DirectoryWatch {
     guard: OnceCell<Rc<Guard>>,
 }
 
 impl DirectoryWatch {
     /// Begins to watch the directories of `wal`. It is never called in memory mode.
-    pub(super) async fn begin(&self, wal: &Wal) {
+    pub(in crate::replica) async fn begin(&self, wal: &Wal) {
         let guard = wal.guard().await;
         self.guard.get_or_init(|| guard);
     }
 
     /// Whether `failure` may come from a deletion. `await_proof` then decides what follows.
-    pub(super) fn may_explain(&self, failure: &Failure) -> bool {
+    pub(in crate::replica) fn may_explain(&self, failure: &Failure) -> bool {
         matches!(failure.kind, ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle)
             && self.guard.get().is_some()
     }
@@ -52,7 +52,11 @@ impl DirectoryWatch {
     ///
     /// # Errors
     /// `wal` has failed although the directories exist.
-    pub(super) async fn await_proof(&self, io: &Io, wal: &Wal) -> Result<PathBuf, Failure> {
+    pub(in crate::replica) async fn await_proof(
+        &self,
+        io: &Io,
+        wal: &Wal,
+    ) -> Result<PathBuf, Failure> {
         let Some(guard) = self.guard.get() else { return std::future::pending().await };
         guard.hold_calls(true);
         loop {
@@ -67,7 +71,7 @@ impl DirectoryWatch {
 
     /// Waits until the paths lead to the same files again, and lets the held calls go on. It takes
     /// two checks in a row, because a script may be moving the files back one by one.
-    pub(super) async fn await_return(&self, io: &Io) {
+    pub(in crate::replica) async fn await_return(&self, io: &Io) {
         let Some(guard) = self.guard.get() else { return };
         let mut was_back = false;
         loop {
@@ -82,7 +86,7 @@ impl DirectoryWatch {
 
     /// Makes calls fail while a directory is gone, because nothing waits for its return any more.
     /// `wal` is given up if one is gone now.
-    pub(super) fn end(&self, wal: &Wal) {
+    pub(in crate::replica) fn end(&self, wal: &Wal) {
         let Some(guard) = self.guard.get() else { return };
         guard.hold_calls(false);
         if let Some(missing) = guard.missing() {
@@ -92,7 +96,7 @@ impl DirectoryWatch {
 }
 
 /// Logs that `missing` is gone, and how to save the store, which is at `revision`.
-pub(super) fn log(config: &ReplicaConfig, missing: &Path, revision: Revision) {
+pub(in crate::replica) fn log(config: &ReplicaConfig, missing: &Path, revision: Revision) {
     let url = shell_word(config.client_urls.first().map_or("URL", String::as_str));
     let file = shell_word(&format!("rescue-{}.db", config.cluster.keyspace));
     let advice = format!(

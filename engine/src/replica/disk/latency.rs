@@ -22,7 +22,7 @@ impl Recent {
     }
 
     /// The median of the measurements; zero before the first.
-    pub(super) fn median(&self) -> Duration {
+    pub(in crate::replica) fn median(&self) -> Duration {
         let mut times = Vec::from(self.0.clone());
         times.sort_unstable();
         times.get(times.len() / 2).copied().unwrap_or_default()

@@ -3,7 +3,7 @@
 //! Each keyspace is a Raft group of its own, but operators change members only through `default`.
 //! This module decides which membership changes the keyspace copies, what it reports to `default`,
 //! and when it may serve clients (KT1 in `state/keyspaces.rs`). It only reads a [`Follower`], which
-//! `notes` builds. `notes` also acts on the decisions.
+//! `wiring` builds. `wiring` also acts on the decisions.
 //!
 //! Invariants:
 //! - FO1 `default` follows no other keyspace.
@@ -20,7 +20,7 @@ use crate::wal::Identity;
 
 /// A view of this keyspace, with the last message from `default`. It must not be held across an
 /// await.
-pub(super) struct Follower<'a> {
+pub(in crate::replica) struct Follower<'a> {
     pub(super) reference: Ref<'a, Reference>,
     pub(super) name: &'a str,
     pub(super) identity: Identity,
@@ -80,7 +80,7 @@ impl Follower<'_> {
 
     /// The membership changes that would make this keyspace match `default`, within the limits of
     /// FO2. A new member starts as a learner.
-    pub(super) fn changes(&self) -> Vec<MemberChange> {
+    pub(in crate::replica) fn changes(&self) -> Vec<MemberChange> {
         let (reference, members, mut changes) = (&self.reference, &self.members, Vec::new());
         let counterpart = |id| self.counterpart(id);
         for member in members.iter() {

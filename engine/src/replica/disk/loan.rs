@@ -24,7 +24,7 @@ use crate::wal::Wal;
 
 /// The segments that the WAL has borrowed from the checkpoint reserve.
 #[derive(Default)]
-pub(super) struct Loan {
+pub(in crate::replica) struct Loan {
     /// The number of borrowed segments. `None` while a checkpoint fits on the disk.
     segments: Cell<Option<u32>>,
     /// The size of an entry that waits for another segment.
@@ -34,18 +34,18 @@ pub(super) struct Loan {
 impl Loan {
     /// The number of borrowed segments; `None` unless a checkpoint waits for disk space.
     #[inline]
-    pub(super) fn segments(&self) -> Option<u32> {
+    pub(in crate::replica) fn segments(&self) -> Option<u32> {
         self.segments.get()
     }
 
     /// Asks for a segment that holds an entry of `bytes`, in case no checkpoint fits.
-    pub(super) fn request(&self, bytes: usize) {
+    pub(in crate::replica) fn request(&self, bytes: usize) {
         self.wanted_bytes.set(Some(bytes));
     }
 
     /// Lends the WAL a segment, if one was requested. The caller has found that no checkpoint fits,
     /// and none is being written.
-    pub(super) async fn grant(&self, wal: &Wal) {
+    pub(in crate::replica) async fn grant(&self, wal: &Wal) {
         let before = self.segments().unwrap_or(0);
         self.segments.set(Some(before));
         if let Some(bytes) = self.wanted_bytes.take()
@@ -59,18 +59,18 @@ impl Loan {
 
     /// Resets the count on a follower. It has no choice in what it stores, so its borrowed segments
     /// must not count against it when it leads later.
-    pub(super) fn forgive(&self) {
+    pub(in crate::replica) fn forgive(&self) {
         self.segments.update(|segments| segments.map(|_| 0));
     }
 
     /// Ends the loan, because a checkpoint fits again.
-    pub(super) fn end(&self) {
+    pub(in crate::replica) fn end(&self) {
         self.segments.set(None);
     }
 }
 
 /// Whether `command` deletes keys, but too few to make up for its own space in the WAL.
-pub(super) fn frees_little(state: &State, command: &Command) -> bool {
+pub(in crate::replica) fn frees_little(state: &State, command: &Command) -> bool {
     let mut freed = Freed { mvcc: &state.mvcc, bytes: 0 };
     let counted = match command {
         Command::DeleteRange(delete) => freed.range(delete),

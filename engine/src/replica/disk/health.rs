@@ -3,7 +3,7 @@
 //! A member with such a disk still sends and answers heartbeats, so Raft alone would not replace it
 //! as the leader. This module decides whether the leader hands over and to whom, which writes a
 //! quorum can still store, and which follower gets a snapshot. It reads the clock, and changes only
-//! its own fields. `disks` gathers the facts and acts on the decisions.
+//! its own fields. `wiring` gathers the facts and acts on the decisions.
 //!
 //! Invariants:
 //! - HE1 A leader hands over only if the voters with healthier disks are a quorum without it. So a
@@ -21,7 +21,7 @@ use ringbolt_io::planted::{self, Planted};
 
 use crate::limits::{DISK_RECOVERY_TIMEOUTS, HAND_OVER_RETRY_TIMEOUTS};
 use crate::peer::frame::{DiskHealth, Room};
-use crate::replica::disk_monitor::DiskMonitor;
+use crate::replica::disk::monitor::DiskMonitor;
 use crate::types::MemberId;
 use crate::wal::Wal;
 
@@ -77,7 +77,7 @@ impl Health {
         self.told.replace(disk) != disk
     }
 
-    pub(super) fn told(&self) -> DiskHealth {
+    pub(in crate::replica) fn told(&self) -> DiskHealth {
         self.told.get()
     }
 
@@ -94,7 +94,7 @@ impl Health {
 
     /// Whether the other voters that have disk space for writes are too few for a quorum. The
     /// deletes that end the shortage may then depend on this member's disk.
-    pub(super) fn is_needed(&self) -> bool {
+    pub(in crate::replica) fn is_needed(&self) -> bool {
         self.is_needed.get()
     }
 
@@ -148,7 +148,7 @@ impl Health {
     }
 
     /// What to send to a follower with this `disk` and the log up to `matched`, if Raft has `need`.
-    pub(super) fn catch_up(
+    pub(in crate::replica) fn catch_up(
         &self,
         disk: DiskHealth,
         matched: Option<u64>,
@@ -253,7 +253,7 @@ pub(super) fn fittest(voters: Vec<Voter>, election_timeout: Duration) -> Option<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::disk_monitor::SpaceSample;
+    use crate::replica::disk::monitor::SpaceSample;
 
     const SECOND: Duration = Duration::from_secs(1);
 

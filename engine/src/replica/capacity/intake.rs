@@ -40,23 +40,28 @@ pub(in crate::replica) struct Intake {
 }
 
 /// What a follower knows when entries arrive.
-pub(super) struct Facts<'a> {
-    pub(super) config: &'a ReplicaConfig,
-    pub(super) state: &'a State,
-    pub(super) memory: Option<&'a MemoryGuard>,
-    pub(super) clock: &'a dyn Fn() -> MonoTime,
+pub(in crate::replica) struct Facts<'a> {
+    pub(in crate::replica) config: &'a ReplicaConfig,
+    pub(in crate::replica) state: &'a State,
+    pub(in crate::replica) memory: Option<&'a MemoryGuard>,
+    pub(in crate::replica) clock: &'a dyn Fn() -> MonoTime,
     /// The size of Raft's log in memory.
-    pub(super) log_bytes: u64,
+    pub(in crate::replica) log_bytes: u64,
     /// Whether committed entries are not applied yet.
-    pub(super) is_applying: bool,
-    pub(super) is_mixed: bool,
+    pub(in crate::replica) is_applying: bool,
+    pub(in crate::replica) is_mixed: bool,
 }
 
 impl Intake {
     /// Whether the entries of `append` must wait until this member has freed memory. Freeing it
     /// never depends on a further entry. `ahead` bytes of this turn's entries are not in the log
     /// yet.
-    pub(super) fn lacks_memory(&self, own: &Facts<'_>, append: &Message, ahead: usize) -> bool {
+    pub(in crate::replica) fn lacks_memory(
+        &self,
+        own: &Facts<'_>,
+        append: &Message,
+        ahead: usize,
+    ) -> bool {
         let backlog = own.log_bytes.saturating_sub(log_bytes_max(own.config));
         if !own.state.is_loaded()
             || backlog > RAFT_LOG_UNAPPLIED_BYTES_MAX
@@ -92,7 +97,7 @@ impl Intake {
 
     /// The size of the largest snapshot that fits, if this member has outgrown its memory and
     /// waiting has not helped.
-    pub(super) fn wanted_snapshot_bytes(
+    pub(in crate::replica) fn wanted_snapshot_bytes(
         &self,
         memory: Option<&MemoryGuard>,
         clock: impl Fn() -> MonoTime,
@@ -102,12 +107,12 @@ impl Intake {
     }
 
     /// Ends the outgrown state, because this member leads or has installed a snapshot.
-    pub(super) fn note_caught_up(&self) {
+    pub(in crate::replica) fn note_caught_up(&self) {
         self.outgrown_since.set(None);
     }
 
     /// A state that a snapshot has replaced is being freed.
-    pub(super) fn note_freeing(&self, now: MonoTime) {
+    pub(in crate::replica) fn note_freeing(&self, now: MonoTime) {
         self.returning_until.set(now + MEMORY_RETURN_TIME);
     }
 
@@ -119,12 +124,12 @@ impl Intake {
 
 /// The limit on the bytes of entries that are in flight to a follower, and on those that wait there
 /// to be applied.
-pub(super) fn follower_bytes(config: &ReplicaConfig) -> u64 {
+pub(in crate::replica) fn follower_bytes(config: &ReplicaConfig) -> u64 {
     config.buffer_bytes().saturating_mul(MEMORY_BUFFERS_PER_FOLLOWER)
 }
 
 /// The limit on the bytes of applied entries that a leader keeps in memory.
-pub(super) fn log_bytes_max(config: &ReplicaConfig) -> u64 {
+pub(in crate::replica) fn log_bytes_max(config: &ReplicaConfig) -> u64 {
     let factor = if config.mode == Mode::Memory { RAFT_LOG_MEMORY_MODE_FACTOR } else { 1 };
     (config.raft_log_bytes_max * factor).min(config.buffer_bytes())
 }

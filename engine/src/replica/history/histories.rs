@@ -3,7 +3,7 @@
 //! Raft assumes that all members share one log, and that no member forgets what it has
 //! acknowledged. A restore, a forced new cluster or a start from an old copy breaks that
 //! assumption, although the cluster id and the member ids may stay the same. So each history has a
-//! random id, and the members compare their *claims* about their history and their log. `claims`
+//! random id, and the members compare their *claims* about their history and their log. `wiring`
 //! gathers the facts and acts on the decisions.
 //!
 //! Invariants:
@@ -184,7 +184,7 @@ impl Histories {
     }
 
     /// Notes that another process of `peer` has acknowledged the log up to `held`.
-    pub(super) fn note_outrun(&mut self, peer: MemberId, held: u64) {
+    pub(in crate::replica) fn note_outrun(&mut self, peer: MemberId, held: u64) {
         self.outrun.insert(peer, held);
     }
 
@@ -203,12 +203,12 @@ impl Histories {
 
     /// The id of the process of `peer` whose frames are being handled; `None` if the peer is not
     /// admitted.
-    pub(super) fn run_of(&self, peer: MemberId) -> Option<u64> {
+    pub(in crate::replica) fn run_of(&self, peer: MemberId) -> Option<u64> {
         self.claims.get(&peer).map(|(run, _)| *run)
     }
 
     /// Whether `peer` has been linked as a release without history ids.
-    pub(super) fn is_earlier_release(&self, peer: MemberId) -> bool {
+    pub(in crate::replica) fn is_earlier_release(&self, peer: MemberId) -> bool {
         matches!(self.claims.get(&peer), Some((_, None)))
     }
 
@@ -218,7 +218,7 @@ impl Histories {
     }
 
     /// Forgets the peers that are neither members nor linked.
-    pub(super) fn retain(&mut self, members: &Members, linked: &[MemberId]) {
+    pub(in crate::replica) fn retain(&mut self, members: &Members, linked: &[MemberId]) {
         self.claims.retain(|id, _| members.get(*id).is_some() || linked.contains(id));
         self.outrun.retain(|id, _| members.get(*id).is_some());
         self.short_voters.retain(|id| members.get(*id).is_some());
@@ -317,7 +317,11 @@ fn is_counted_elsewhere(own: &Facts<'_>, hello: &Hello, is_foreign: bool) -> boo
 /// Like `is_counted_elsewhere`, for an etcd that has this cluster id and has called at this
 /// member's URL. etcd has no history id, so a converted or restored sole voter counts as an old
 /// copy only if that etcd `leads` it.
-pub(super) fn is_counted_by_etcd(file: &MemberFile, caller: MemberId, leads: bool) -> bool {
+pub(in crate::replica) fn is_counted_by_etcd(
+    file: &MemberFile,
+    caller: MemberId,
+    leads: bool,
+) -> bool {
     let is_stranger = file.members.get(caller).is_none() && !file.members.is_removed(caller);
     let has_say = match file.claim().origin {
         Origin::Founding => leads || file.history.is_none(),

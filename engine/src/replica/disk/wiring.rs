@@ -1,17 +1,21 @@
-//! Keeps the members informed of each other's disks, and reacts when a disk hangs or is full.
+//! Keeps the members informed of each other's disks, and reacts when one hangs, fills or is gone.
 //!
 //! At every tick, this module samples this member's disk and reports any change to the peers. It
 //! passes their reports to `health`, `latency` and `checkpoint_queue`, and carries out their
 //! decisions, for example by handing over leadership.
 
+use std::rc::Rc;
 use std::time::Duration;
 
+use super::gone;
 use super::health::{self, Facts, Voter, Yield};
 use super::latency::{self, Follower};
-use super::snapshot::disk_room::DiskRoom;
-use crate::limits::{DISK_MEMORY_TIMEOUTS, LEASE_QUORUM_TICKS};
+use crate::error::Reason;
+use crate::limits::{DIRECTORY_GONE_LOG_INTERVAL, DISK_MEMORY_TIMEOUTS, LEASE_QUORUM_TICKS};
+use crate::peer;
 use crate::peer::frame::{DiskHealth, Room};
 use crate::replica::checkpoint_queue::{Place, place};
+use crate::replica::cluster::DiskRoom;
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
 use crate::types::MemberId;
@@ -123,7 +127,7 @@ impl Replica {
 
     /// Updates what depends on the voters' disks: `Health::quorum_room`, this member's position in
     /// the checkpoint queue, and whether followers may commit ahead of the leader.
-    pub(super) fn update_quorum_room(&self, core: &mut Core) {
+    pub(in crate::replica) fn update_quorum_room(&self, core: &mut Core) {
         let (ready, own) = (self.ready_voters(core), self.identity.member_id);
         // Let followers commit ahead of the leader only if all ready followers can store entries.
         // If one follower fails, reads must wait until another has stored what the leader has
@@ -179,7 +183,7 @@ impl Replica {
     }
 
     /// The best successor, if this member leads.
-    pub(super) fn fittest(&self, core: &Core) -> Option<MemberId> {
+    pub(in crate::replica) fn fittest(&self, core: &Core) -> Option<MemberId> {
         let voters = core.node.is_leader().then(|| self.ready_voters(core))?;
         health::fittest(voters, self.config.election_timeout())
     }
@@ -208,6 +212,65 @@ impl Replica {
                 core.node.transfer_leadership(to.0);
             }
         }
+        self.signals.turn.notify();
+    }
+
+    /// Takes the member out of service for as long as its directory is gone. See `gone`.
+    pub(in crate::replica) async fn watch_directory(self: Rc<Self>) {
+        let Some(wal) = self.wal() else { return };
+        let (keyspace, network) = (&self.config.cluster.keyspace, &self.cluster.network);
+        let refuse_pending = || {
+            self.proposals.borrow_mut().fail_all(&Reason::DirectoryGone.into());
+            self.reads.borrow_mut().fail_all(&Reason::DirectoryGone.into());
+            self.signals.turn.notify();
+        };
+        while !self.lifecycle.has_failed() {
+            let missing = match self.directory.await_proof(&self.io, &wal).await {
+                _ if self.lifecycle.has_failed() => return,
+                Ok(missing) => missing,
+                Err(failure) => {
+                    self.lifecycle.fail_in_log(failure.to_string());
+                    return self.stop(failure.to_string());
+                }
+            };
+            let log = || gone::log(&self.config, &missing, self.state().mvcc.revision());
+            self.lifecycle.note_gone();
+            (self.config.on_directory_gone)(true);
+            refuse_pending();
+            log();
+            if let Some(successor) = self.hand_over().await {
+                tracing::info!(keyspace, "successor-id" = %successor, "handed over leadership");
+            }
+            // To its peers, the member is cut off from here on. That needs no support from them,
+            // and no leader can offer a snapshot to replace the state.
+            peer::pause(network, "the data directory was deleted or moved");
+            self.forget_leader();
+            refuse_pending();
+
+            let mut back = std::pin::pin!(self.directory.await_return(&self.io));
+            while self.io.timeout(DIRECTORY_GONE_LOG_INTERVAL, &mut back).await.is_none() {
+                log();
+            }
+
+            tracing::info!(keyspace, "the data directory is back; this member resumes");
+            {
+                let Core { node, campaign, .. } = &mut *self.core.borrow_mut();
+                node.set_retired(false);
+                *campaign = node.is_sole_voter();
+            }
+            network.is_paused.set(false);
+            (self.config.on_directory_gone)(false);
+            self.lifecycle.note_back();
+            self.signals.turn.notify();
+        }
+    }
+
+    /// Keeps a member without its directory from leading, following or campaigning.
+    pub(in crate::replica) fn forget_leader(&self) {
+        let node = &mut self.core.borrow_mut().node;
+        node.set_retired(true);
+        node.step_down();
+        node.report_lost(node.status().leader);
         self.signals.turn.notify();
     }
 }

@@ -7,12 +7,14 @@
 use ringbolt_consensus::{Message, MessageKind};
 use ringbolt_io::planted::{self, Planted};
 
-use super::histories::{Facts, Judgement, cause_to_give_way, differ, history_to_adopt};
-use super::inbox::is_blank;
 use crate::advice::{KEEP_EITHER, already_bootstrapped, counted_elsewhere};
 use crate::limits::DIVERGENCE_WAIT_ELECTIONS;
 use crate::peer::frame::{Hello, Refusal};
 use crate::peer::{Claim, LinkEnd, Verdict};
+use crate::replica::cluster::is_blank;
+use crate::replica::history::histories::{
+    Facts, Judgement, cause_to_give_way, differ, history_to_adopt,
+};
 use crate::replica::turn::Core;
 use crate::replica::{Mode, Replica};
 use crate::state::{Command, History, Member, Members, Origin, State};
@@ -99,7 +101,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn bar(&self, other: Option<&Claim>) {
+    pub(in crate::replica) fn bar(&self, other: Option<&Claim>) {
         let (record, cause) = (&self.cluster.record, counted_elsewhere(other.map(Claim::describe)));
         // The file needs a member list, which a new store may not have applied yet.
         let own = Member::new(self.identity.member_id, self.config.peer_urls.clone());
@@ -158,7 +160,7 @@ impl Replica {
 
     /// Records the claim of a linked peer, and closes the link if the two members no longer agree
     /// (HI1). Returns whether the link stays.
-    pub(super) fn receive_claim(
+    pub(in crate::replica) fn receive_claim(
         &self,
         core: &Core,
         peer: MemberId,
@@ -184,7 +186,7 @@ impl Replica {
     }
 
     /// Acts on the reason for which `peer` has refused this member.
-    pub(super) fn on_refusal(
+    pub(in crate::replica) fn on_refusal(
         &self,
         core: &mut Core,
         peer: MemberId,
@@ -224,7 +226,7 @@ impl Replica {
     /// Whether `message` may be stepped. A leader's message or a vote request counts only from a
     /// member of this history (HI2).
     #[inline]
-    pub(super) fn is_from_own_history(&self, message: &Message) -> bool {
+    pub(in crate::replica) fn is_from_own_history(&self, message: &Message) -> bool {
         let asks = message.kind.is_from_leader()
             || matches!(message.kind, MessageKind::Vote | MessageKind::PreVote);
         let history = self.cluster.record.get().history.filter(|_| asks);
@@ -232,7 +234,7 @@ impl Replica {
     }
 
     /// The history that this leader has to commit, if the state lacks it.
-    pub(super) fn history_to_propose(&self) -> Option<History> {
+    pub(in crate::replica) fn history_to_propose(&self) -> Option<History> {
         let (state, file) = (self.state.borrow(), self.cluster.record.get());
         if file.history.is_some() {
             return file.history.filter(|_| state.history != file.history);
@@ -263,7 +265,7 @@ impl Replica {
 
     /// Called at each tick. Records how far this member has come, and stops it if its log has
     /// diverged from the leader's and no revision fence has explained that in time (HI3).
-    pub(super) fn tick_history(&self, core: &Core) {
+    pub(in crate::replica) fn tick_history(&self, core: &Core) {
         let (histories, now) = (&self.cluster.histories, self.io.now());
         let is_due = histories.borrow_mut().take_progress_due(now);
         // The record shows what a replacement for damaged files must hold. Memory mode has none.

@@ -50,7 +50,7 @@ impl Resource {
 }
 
 /// The used fraction of each resource that has a limit. This reads a file.
-pub(super) fn ratios(
+pub(in crate::replica) fn ratios(
     state: &State,
     memory: Option<&MemoryGuard>,
     wal: Option<&Wal>,
@@ -69,7 +69,7 @@ pub(super) fn ratios(
 
 /// Ends a shortage of quota or memory that a pending history removal would cure, by hurrying the
 /// removal and then ending the reads that hold it up.
-pub(super) struct Relief<'a> {
+pub(in crate::replica) struct Relief<'a> {
     config: &'a ReplicaConfig,
     memory: Option<&'a MemoryGuard>,
     /// The most free bytes that were seen during this shortage.
@@ -77,20 +77,28 @@ pub(super) struct Relief<'a> {
 }
 
 #[derive(PartialEq, Eq)]
-pub(super) enum Step {
+pub(in crate::replica) enum Step {
     /// The removal frees what no export needs.
     Hurried,
     EndedPins,
 }
 
 impl<'a> Relief<'a> {
-    pub(super) fn new(config: &'a ReplicaConfig, memory: Option<&'a MemoryGuard>) -> Self {
+    pub(in crate::replica) fn new(
+        config: &'a ReplicaConfig,
+        memory: Option<&'a MemoryGuard>,
+    ) -> Self {
         Relief { config, memory, most_room: Cell::new(0) }
     }
 
     /// Takes the next step against the shortage, if there is one. `is_paused` is true while a
     /// checkpoint has paused the removal.
-    pub(super) fn step(&self, state: &mut State, is_paused: bool, now: MonoTime) -> Option<Step> {
+    pub(in crate::replica) fn step(
+        &self,
+        state: &mut State,
+        is_paused: bool,
+        now: MonoTime,
+    ) -> Option<Step> {
         let (resource, held_bytes, room) = shortage(self.memory, state)?;
         self.most_room.update(|most| most.max(room));
         if !state.mvcc.is_removal_hurried() {

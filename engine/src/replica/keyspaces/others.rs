@@ -11,7 +11,7 @@
 //! keyspace that no member runs any more.
 //!
 //! This module also decides what `default` records in its table of keyspaces. It only reads
-//! [`Others`], which `notes` builds. `notes` also acts on the decisions.
+//! [`Others`], which `wiring` builds. `wiring` also acts on the decisions.
 //!
 //! Invariants:
 //! - KS1 Only a promotion or a removal waits for the other keyspaces.
@@ -32,7 +32,7 @@ use crate::types::MemberId;
 pub(super) type Obstacle = (String, Reason);
 
 /// What `default` knows of the other keyspaces. It must not be held across an await.
-pub(super) struct Others<'a> {
+pub(in crate::replica) struct Others<'a> {
     /// Only for the clock.
     pub(super) io: &'a Io,
     pub(super) config: &'a ReplicaConfig,
@@ -122,7 +122,7 @@ impl Others<'_> {
     }
 
     /// Checks that every keyspace can follow `change`. One that `default` refuses anyway passes.
-    pub(super) fn check(
+    pub(in crate::replica) fn check(
         &self,
         change: &MemberChange,
         is_down: impl Fn(MemberId) -> bool,
