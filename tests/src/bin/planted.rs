@@ -16,14 +16,14 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use ringbolt_io::planted::{CLUSTER_NAMES, MIXED_NAMES, NAMES, OPERATOR_NAMES, Planted, plant};
-use tests::operator::options::Accident;
 use tests::sim::control::{Found, search};
 use tests::sim::faults::FaultSet;
+use tests::sim::operator::options::Accident;
 use tests::sim::pace::Pace;
 use tests::sim::replica::ReplicaStore;
 use tests::sim::run::{Options, simulate};
 use tests::sim::store::Mode;
-use tests::{cluster, operator};
+use tests::sim::{cluster, operator};
 
 /// Allocation dominates the simulation's run time.
 #[global_allocator]

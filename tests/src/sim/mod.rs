@@ -28,15 +28,19 @@
 //!
 //! There are two drivers. [`run`] injects crashes and faults at random; [`crash_points`] crashes at
 //! every single operation of a short incarnation.
+//!
+//! [`cluster`], [`operator`] and [`full`] are further simulations, which share some of these parts.
 
 mod audit;
 pub mod auth;
 mod blocks;
 pub mod claims;
+pub mod cluster;
 pub mod control;
 pub mod crash_points;
 pub mod evaluate;
 pub mod faults;
+pub mod full;
 pub mod harness;
 pub mod hashes;
 mod incarnation;
@@ -44,6 +48,7 @@ pub(crate) mod last_write;
 pub mod leases;
 pub mod mock;
 pub mod model;
+pub mod operator;
 pub mod oracle;
 pub mod pace;
 pub mod recovery;

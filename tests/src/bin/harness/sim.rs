@@ -37,15 +37,15 @@ use clap::{ArgGroup, Parser};
 use indicatif::{ProgressBar, ProgressStyle};
 use ringbolt_engine::replica::Resource;
 use ringbolt_io::sim::CrashKind;
-use tests::operator::options::Accident;
 use tests::sim::crash_points::{Point, crash_at};
 use tests::sim::faults::{Coverage, FaultSet};
+use tests::sim::operator::options::Accident;
 use tests::sim::pace::Pace;
 use tests::sim::replica::ReplicaStore;
 use tests::sim::run::{KEYSPACES_MAX, Options, Report, simulate};
 use tests::sim::shrink::shrink;
 use tests::sim::store::Mode;
-use tests::{cluster, full, operator};
+use tests::sim::{cluster, full, operator};
 
 /// From this many runs on, every kind of fault must have occurred.
 const COVERED_FROM_RUNS: u64 = 200;

@@ -173,7 +173,7 @@ mod tests {
     use ringbolt_io::sim::CrashKind;
 
     use super::*;
-    use crate::cluster::options::{Faults, Options};
+    use crate::sim::cluster::options::{Faults, Options};
     use crate::sim::oracle::Verdict;
     use crate::sim::pace::Pace;
     use crate::sim::store::Mode;

@@ -15,9 +15,9 @@ use ringbolt_io::Io;
 use ringbolt_io::sim::{CrashKind, MachineId, Rng, SimConfig, World};
 
 use super::shapes::{put, scaled};
-use crate::cluster::log;
-use crate::cluster::membership::initial_member;
-use crate::cluster::network::{self, peer_url};
+use crate::sim::cluster::log;
+use crate::sim::cluster::membership::initial_member;
+use crate::sim::cluster::network::{self, peer_url};
 use crate::sim::oracle::Verdict;
 use crate::sim::replica;
 use crate::sim::store::{Mode, Setup};

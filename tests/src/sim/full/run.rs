@@ -13,8 +13,8 @@ use ringbolt_proto::etcdserverpb::{AlarmRequest, CompactionRequest, LeaseRevokeR
 use super::cluster::{Cluster, PATIENCE, PROBE_INTERVAL, PROBE_LEASE, Settings};
 use super::ledger::{Ledger, check_size};
 use super::shapes::{KINDS, Shape, compactor_txn, delete_below, grant, put, random_bytes, scaled};
-use crate::cluster::coverage::{Coverage, Group};
-use crate::cluster::log;
+use crate::sim::cluster::coverage::{Coverage, Group};
+use crate::sim::cluster::log;
 use crate::sim::oracle::Verdict;
 use crate::sim::run::{Report, guarded};
 use crate::sim::store::Mode;

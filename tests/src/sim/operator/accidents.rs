@@ -16,9 +16,9 @@ use super::options::{Accident, DEFAULT, KEYSPACES, MEMBERS_MAX, name_of};
 use super::process::Flags;
 use super::run::Run;
 use super::volume::{Volume, put};
-use crate::cluster::faults::damage_file;
-use crate::cluster::network::peer_url;
-use crate::cluster::options::up_to;
+use crate::sim::cluster::faults::damage_file;
+use crate::sim::cluster::network::peer_url;
+use crate::sim::cluster::options::up_to;
 use crate::sim::oracle::Verdict;
 use crate::sim::store::Mode;
 

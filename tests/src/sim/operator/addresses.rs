@@ -16,8 +16,8 @@ use super::process::{Flags, Process, Shared};
 use super::repair::machines_of;
 use super::run::Run;
 use super::volume::Volume;
-use crate::cluster::membership::Step;
-use crate::cluster::network::peer_url;
+use crate::sim::cluster::membership::Step;
+use crate::sim::cluster::network::peer_url;
 use crate::sim::oracle::Verdict;
 use crate::sim::store::Mode;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use ringbolt_io::sim::Rng;
 
-use crate::cluster::coverage::Group;
-use crate::cluster::options::Fault;
+use crate::sim::cluster::coverage::Group;
+use crate::sim::cluster::options::Fault;
 use crate::sim::pace::Pace;
 use crate::sim::store::Mode;
 

@@ -22,8 +22,8 @@ use super::lineage::Position;
 use super::options::{DEFAULT, KEYSPACES, MACHINES, twin};
 use super::process::{Flags, Process, Shared, shown};
 use super::run::Run;
-use crate::cluster::member::Exit;
-use crate::cluster::membership::{Step, attempt, find};
+use crate::sim::cluster::member::Exit;
+use crate::sim::cluster::membership::{Step, attempt, find};
 use crate::sim::oracle::Verdict;
 use crate::sim::store::Mode;
 

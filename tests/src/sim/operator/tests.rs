@@ -7,7 +7,7 @@ use ringbolt_io::sim::{CrashKind, MachineId};
 use super::accidents::founding;
 use super::options::{DEFAULT, Options, twin};
 use super::run::Run;
-use crate::cluster::log;
+use crate::sim::cluster::log;
 use crate::sim::oracle::Verdict;
 use crate::sim::pace::Pace;
 use crate::sim::store::Mode;

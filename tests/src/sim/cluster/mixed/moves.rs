@@ -12,10 +12,10 @@ use ringbolt_engine::{Error, Reason};
 use ringbolt_io::sim::{CrashKind, MachineId};
 
 use super::{converted_store, paths};
-use crate::cluster::clients;
-use crate::cluster::member::Process;
-use crate::cluster::options::up_to;
-use crate::cluster::run::Run;
+use crate::sim::cluster::clients;
+use crate::sim::cluster::member::Process;
+use crate::sim::cluster::options::up_to;
+use crate::sim::cluster::run::Run;
 use crate::sim::oracle::Verdict;
 
 /// If the move from etcd has finished while some members run etcd, they keep running for this many
@@ -33,7 +33,7 @@ const FILL_VALUE_BYTES: usize = 50_000;
 impl Run {
     /// Writes the store of each initial member, as converted from etcd. Nearly every run begins
     /// with some members that run etcd.
-    pub(in crate::cluster) fn convert_founders(&mut self) {
+    pub(in crate::sim::cluster) fn convert_founders(&mut self) {
         self.shared.history.borrow_mut().oracle.is_mixed = true;
         let count = self.nodes.len();
         let posers = if self.rng.below(16) == 0 { 0 } else { 1 + self.rng.index(count) };
@@ -57,7 +57,7 @@ impl Run {
     }
 
     /// Chooses whether the member that is about to be added runs etcd or Ringbolt.
-    pub(in crate::cluster) fn choose_program(&mut self, machine: usize) {
+    pub(in crate::sim::cluster) fn choose_program(&mut self, machine: usize) {
         if self.finished_at.is_none() && self.rng.coin() {
             self.shared.mixed.wanted.borrow_mut().insert(machine);
             self.shared.mixed.posers.borrow_mut().insert(machine);
@@ -67,7 +67,7 @@ impl Run {
 
     /// Takes one random operator action. Only late in the run (`is_late`) may that be a serious
     /// attempt to finish the move, with all members switched to Ringbolt first.
-    pub(in crate::cluster) fn make_move(&mut self, is_late: bool) -> Verdict {
+    pub(in crate::sim::cluster) fn make_move(&mut self, is_late: bool) -> Verdict {
         let node = self.pick();
         match self.rng.below(10) {
             0 => self.request_finish(node, false),
@@ -212,7 +212,7 @@ impl Run {
 
     /// Checks what the referee of etcd's protocol has recorded. Once the move has finished, also
     /// switches the members that still run etcd to Ringbolt.
-    pub(in crate::cluster) fn supervise_mixed(&mut self) -> Verdict {
+    pub(in crate::sim::cluster) fn supervise_mixed(&mut self) -> Verdict {
         let (shared, now) = (self.shared.clone(), self.world.now());
         for node in std::mem::take(&mut shared.mixed.referee.borrow_mut().told_removed) {
             if !self.nodes[node].is_leaving {
@@ -249,7 +249,7 @@ impl Run {
     }
 
     /// Ends a mixed run: all members become Ringbolt, and the move must finish.
-    pub(in crate::cluster) fn complete_move(&mut self) -> Verdict {
+    pub(in crate::sim::cluster) fn complete_move(&mut self) -> Verdict {
         if self.finished_at.is_none() {
             self.race_finish()?;
             self.check_all_serve()?;

@@ -24,8 +24,8 @@ use ringbolt_io::{Io, Stream};
 use serde_json::{Value, json};
 
 use super::referee::{APPEND_RESPONSE, Fields, PROPOSAL, VOTE, VOTE_RESPONSE};
-use crate::cluster::member::{Member, Shared};
-use crate::cluster::network::{self, NoisyStream};
+use crate::sim::cluster::member::{Member, Shared};
+use crate::sim::cluster::network::{self, NoisyStream};
 
 const BAD_REQUEST: &[u8] = b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n400 Bad Request";
 const RINGBOLT_FIELD: &str = "X-Ringbolt: 1\r\n";
