@@ -1,10 +1,12 @@
 //! The gRPC client, and the servers that it connects to.
 
 pub mod clusters;
+mod metrics;
 mod refusal;
 mod target;
 mod token;
 
+pub use metrics::Metrics;
 pub use refusal::Purpose;
 pub use ringbolt_client::*;
 pub use target::{Observer, Target, TargetOptions};

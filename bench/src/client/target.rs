@@ -13,7 +13,9 @@ use ringbolt_proto::etcdserverpb::{
     StatusRequest, StatusResponse,
 };
 
-use super::{Connection, Endpoint, Purpose, Status, Token, clusters, http_get, method, refusal};
+use super::{
+    Connection, Endpoint, Metrics, Purpose, Status, Token, clusters, http_get, method, refusal,
+};
 use crate::flags;
 use crate::limits::{DIAL_TIME_DEFAULT, STALL_TIME_DEFAULT};
 use crate::report::model::Run;
@@ -241,9 +243,9 @@ impl Target {
     }
 
     /// Returns the metrics of the server behind one of the endpoints.
-    pub fn metrics(&self, endpoint: &Endpoint, timeout: Duration) -> io::Result<String> {
+    pub fn metrics(&self, endpoint: &Endpoint, timeout: Duration) -> io::Result<Metrics> {
         let endpoint = self.http_endpoints.get(&endpoint.to_string()).unwrap_or(endpoint);
-        http_get(endpoint, "/metrics", timeout)
+        Ok(Metrics::parse(&http_get(endpoint, "/metrics", timeout)?))
     }
 
     /// Opens a blocking, authenticated connection to [`Target::endpoint`].

@@ -6,6 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
+use procfs::process::Process;
 use rustix::process::{Pid, Signal, kill_process};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
@@ -65,9 +66,8 @@ pub fn killing_servers_on_interrupt<T>(measure: impl FnOnce() -> io::Result<T>) 
 
 /// Kills the children of the main thread, which starts all servers.
 fn kill_children() {
-    let path = format!("/proc/self/task/{}/children", std::process::id());
-    let text = std::fs::read_to_string(path).unwrap_or_default();
-    for child in text.split_whitespace().filter_map(|id| Pid::from_raw(id.parse().ok()?)) {
+    let children = Process::myself().and_then(|it| it.task_main_thread()?.children());
+    for child in children.into_iter().flatten().filter_map(|id| Pid::from_raw(id.cast_signed())) {
         let _has_ended = kill_process(child, Signal::KILL);
     }
 }

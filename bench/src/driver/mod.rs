@@ -16,8 +16,6 @@ mod scheduling;
 mod stages;
 mod usage;
 
-use std::str::FromStr;
-
 pub use bracket::Bracket;
 pub use estimate::Estimate;
 pub use interrupt::{
@@ -40,9 +38,4 @@ pub fn float(count: u64) -> f64 {
 #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
 pub fn whole(value: f64) -> u64 {
     value as u64
-}
-
-/// Returns the number of the line that consists of `name` and that number, as in `/metrics`.
-pub fn number_after<T: FromStr>(text: &str, name: &str) -> Option<T> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
 }

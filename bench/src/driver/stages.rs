@@ -2,8 +2,10 @@
 
 use std::collections::HashMap;
 
+use prometheus_parse::Labels;
+
 use super::{float, whole};
-use crate::client::Target;
+use crate::client::{Metrics, Target};
 use crate::limits::METRICS_TIME_MAX;
 use crate::report::model::Stage;
 
@@ -21,8 +23,7 @@ pub struct Stages(HashMap<(String, String), Totals>);
 #[derive(Clone, Default)]
 struct Totals {
     seconds: f64,
-    count: u64,
-    /// Upper bounds in seconds, ascending, with cumulative counts.
+    /// Upper bounds in seconds, ascending, with cumulative counts. The last bound is infinite.
     buckets: Vec<(f64, u64)>,
 }
 
@@ -34,9 +35,8 @@ pub fn version(target: &Target) -> Option<String> {
 
 /// The release that the first endpoint runs, if it is a Ringbolt that tells.
 fn release(target: &Target) -> Option<String> {
-    let text = target.metrics(target.endpoint(0), METRICS_TIME_MAX).ok()?;
-    let rest = text.lines().find_map(|line| line.strip_prefix("ringbolt_build_info{version=\""))?;
-    Some(rest.split_once('"')?.0.to_owned())
+    let metrics = target.metrics(target.endpoint(0), METRICS_TIME_MAX).ok()?;
+    Some(metrics.numbers("ringbolt_build_info").next()?.0.get("version")?.to_owned())
 }
 
 impl Stages {
@@ -44,39 +44,31 @@ impl Stages {
     pub fn scrape(target: &Target) -> Option<Stages> {
         let mut stages = Stages::default();
         for endpoint in &target.endpoints {
-            let text = target.metrics(endpoint, METRICS_TIME_MAX).ok()?;
-            if text.lines().filter_map(|line| stages.add(line)).count() == 0 {
-                return None;
-            }
+            let metrics = target.metrics(endpoint, METRICS_TIME_MAX).ok()?;
+            metrics.buckets(METRIC).next()?;
+            stages.add(&metrics)?;
         }
         Some(stages)
     }
 
-    fn add(&mut self, line: &str) -> Option<()> {
-        let (suffix, rest) = line.strip_prefix(METRIC)?.split_once('{')?;
-        let (labels, value) = rest.split_once("} ")?;
-        let label = |name: &str| {
-            labels
-                .split(',')
-                .find_map(|one| one.strip_prefix(name)?.strip_prefix("=\"")?.strip_suffix('"'))
-        };
-        let key = (label("kind")?.to_owned(), label("stage")?.to_owned());
-        // From a million on, counts too are written with an exponent.
-        let value: f64 = value.parse().ok()?;
-        let totals = self.0.entry(key).or_default();
-        match suffix {
-            "_sum" => totals.seconds += value,
-            "_count" => totals.count = totals.count.saturating_add(whole(value)),
-            "_bucket" => {
-                let (bound, count) = (label("le")?.parse().ok()?, whole(value));
-                match totals.buckets.iter_mut().find(|bucket| bucket.0 == bound) {
-                    Some(bucket) => bucket.1 = bucket.1.saturating_add(count),
-                    None => totals.buckets.push((bound, count)),
-                }
+    fn add(&mut self, metrics: &Metrics) -> Option<()> {
+        for (labels, seconds) in metrics.numbers(&format!("{METRIC}_sum")) {
+            self.totals(labels)?.seconds += seconds;
+        }
+        for (labels, bucket) in metrics.buckets(METRIC) {
+            let buckets = &mut self.totals(labels)?.buckets;
+            let (bound, count) = (bucket.less_than, whole(bucket.count));
+            match buckets.iter_mut().find(|bucket| bucket.0 == bound) {
+                Some(bucket) => bucket.1 = bucket.1.saturating_add(count),
+                None => buckets.push((bound, count)),
             }
-            _ => return None,
         }
         Some(())
+    }
+
+    fn totals(&mut self, labels: &Labels) -> Option<&mut Totals> {
+        let key = (labels.get("kind")?.to_owned(), labels.get("stage")?.to_owned());
+        Some(self.0.entry(key).or_default())
     }
 
     /// Returns the stages of the writes since `earlier`, or of the reads if there was no write.
@@ -84,7 +76,8 @@ impl Stages {
         let stage = |kind: &str, name: &str| {
             let key = (kind.to_owned(), name.to_owned());
             let (now, then) = (self.0.get(&key)?, earlier.0.get(&key)?);
-            let count = now.count.checked_sub(then.count).filter(|count| *count > 0)?;
+            let count = now.buckets.last()?.1.checked_sub(then.buckets.last()?.1);
+            let count = count.filter(|count| *count > 0)?;
             let mean_us = (now.seconds - then.seconds) * 1e6 / float(count);
             let buckets = now.buckets.iter().zip(&then.buckets);
             let buckets = buckets.map(|(now, then)| (now.0, now.1.saturating_sub(then.1)));
@@ -119,12 +112,13 @@ mod tests {
         for stage in PATHS[1].1 {
             let labels = format!("kind=\"read\",stage=\"{stage}\"");
             let text = format!(
-                "{METRIC}_bucket{{{labels},le=\"0.001\"}} {fast}\n\
+                "# TYPE {METRIC} histogram\n\
+                 {METRIC}_bucket{{{labels},le=\"0.001\"}} {fast}\n\
                  {METRIC}_bucket{{{labels},le=\"0.002\"}} {all}\n\
-                 {METRIC}_bucket{{{labels},le=\"+Inf\"}} {all}\n\
+                 {METRIC}_bucket{{{labels},le=\"+Inf\"}} {all:e}\n\
                  {METRIC}_sum{{{labels}}} {seconds}\n{METRIC}_count{{{labels}}} {all:e}"
             );
-            assert!(text.lines().all(|line| stages.add(line).is_some()));
+            stages.add(&Metrics::parse(&text)).expect("has the labels");
         }
         stages
     }

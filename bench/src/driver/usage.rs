@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use procfs::FromRead;
+use procfs::process::Schedstat;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::float;
@@ -31,9 +33,8 @@ impl Usage {
     /// Reads the times.
     pub fn now() -> Usage {
         let cpu = Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default();
-        let text = std::fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
-        let waiting = text.split(' ').nth(1).and_then(|ns| ns.parse().ok()).unwrap_or(0);
-        Usage { cpu, waiting: Duration::from_nanos(waiting) }
+        let times = Schedstat::from_file("/proc/thread-self/schedstat");
+        Usage { cpu, waiting: Duration::from_nanos(times.map_or(0, |it| it.run_delay)) }
     }
 
     /// Returns the times since `earlier`.

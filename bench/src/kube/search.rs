@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
+use procfs::{Current, Meminfo};
 use ringbolt_proto::etcdserverpb::{CompactionRequest, CompactionResponse, StatusResponse};
 
 use super::cluster::Cluster;
@@ -274,7 +275,5 @@ pub fn judge(Trial { run, overload, .. }: &Trial, nodes: u64, limit: Duration) -
 
 /// Returns the bytes of memory that this machine can still provide.
 pub fn available_memory() -> Option<u64> {
-    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
-    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
+    Meminfo::current().ok()?.mem_available
 }

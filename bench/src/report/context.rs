@@ -1,6 +1,7 @@
 //! Where, when and with which command line a report was made.
 
 use jiff::Timestamp;
+use procfs::{CpuInfo, Current};
 use ringbolt_connect::text::shell_word;
 use serde::{Deserialize, Serialize};
 
@@ -57,9 +58,7 @@ impl Context {
 impl Machine {
     fn this() -> Machine {
         let (system, memory) = (rustix::system::uname(), rustix::system::sysinfo());
-        let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-        let model = cpuinfo.lines().find(|line| line.starts_with("model name"));
-        let model = model.and_then(|line| Some(line.split_once(':')?.1.trim().to_owned()));
+        let model = CpuInfo::current().ok().and_then(|it| it.model_name(0).map(str::to_owned));
         let (name, release) = (system.sysname(), system.release());
         Machine {
             cpu: model.unwrap_or_else(|| std::env::consts::ARCH.to_owned()),

@@ -1,11 +1,13 @@
 //! Writes report files. A regular file is replaced atomically, so that a reader never sees a part
 //! of it and a failure leaves the previous report.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File, OpenOptions, Permissions};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use rustix::fs::Access;
+use tempfile::NamedTempFile;
 
 /// The length of a chain of symbolic links at which Linux gives up too.
 const LINKS_MAX: usize = 40;
@@ -49,7 +51,7 @@ pub fn check(path: &Path) -> io::Result<PathBuf> {
                 let text = "it is a recording or another binary file; give the report another name";
                 return Err(io::Error::other(text));
             }
-            fs::remove_file(create_beside(&file)?.0)?;
+            create_beside(&file)?.close()?;
             Ok(file)
         }
     }
@@ -98,20 +100,20 @@ fn destination(path: &Path) -> io::Result<Destination> {
 }
 
 fn replace(file: &Path, content: &[u8]) -> io::Result<()> {
-    let (temporary, mut out) = create_beside(file)?;
-    let result = fs::metadata(file)
-        .map_or(Ok(()), |previous| out.set_permissions(previous.permissions()))
-        .and_then(|()| out.write_all(content))
-        .and_then(|()| out.sync_all())
-        .and_then(|()| fs::rename(&temporary, file));
-    if result.is_err() {
-        // The first error is the one to report.
-        drop(fs::remove_file(&temporary));
+    let mut out = create_beside(file)?;
+    if let Ok(previous) = fs::metadata(file) {
+        out.as_file().set_permissions(previous.permissions())?;
     }
-    result
+    out.as_file_mut().write_all(content)?;
+    out.as_file().sync_all()?;
+    out.persist(file)?;
+    Ok(())
 }
 
-fn create_beside(file: &Path) -> io::Result<(PathBuf, File)> {
-    let path = file.with_file_name(format!(".ringbolt-bench-{:016x}", fastrand::u64(..)));
-    File::create_new(&path).map(|file| (path, file))
+/// The mode is that of any new file, from which the umask is subtracted.
+fn create_beside(file: &Path) -> io::Result<NamedTempFile> {
+    tempfile::Builder::new()
+        .prefix(".ringbolt-bench-")
+        .permissions(Permissions::from_mode(0o666))
+        .tempfile_in(file.parent().unwrap_or(file))
 }

@@ -2,7 +2,7 @@
 //!
 //! Noise multiplies a rate or a latency, so all of this works on logarithms.
 
-use std::f64::consts::FRAC_PI_2;
+use statrs::distribution::{ContinuousCDF, StudentsT};
 
 use super::document::{Operation, Point, Z_95};
 use super::rounds::{RATE, Spread};
@@ -10,8 +10,8 @@ use super::rounds::{RATE, Spread};
 /// A difference is within the noise if its [`chance`] is higher than this.
 pub const CHANCE_MAX: f64 = 0.05;
 
-/// The number of slices in which a density is integrated.
-const SLICES: u32 = 200;
+/// From these degrees of freedom on, Student's distribution is as good as the normal one.
+const FREEDOM_MAX: f64 = 1000.0;
 /// A shorter timeline says nothing about the variation.
 const INTERVALS_MIN: usize = 4;
 /// A percentile is judged only if this many samples are above it.
@@ -23,20 +23,6 @@ const ASSUMED_DEVIATION: f64 = 0.15;
 const DRIFT_DEVIATION: f64 = 0.05;
 /// The standard deviation of a normal distribution, in median absolute deviations.
 const DEVIATION_PER_MAD: f64 = 1.4826;
-/// Student's t for a two-sided 95 % interval, by the least degrees of freedom that it holds for.
-const T_95: [(f64, f64); 11] = [
-    (60.0, 2.00),
-    (30.0, 2.04),
-    (15.0, 2.13),
-    (10.0, 2.23),
-    (7.0, 2.36),
-    (5.0, 2.57),
-    (4.0, 2.78),
-    (3.0, 3.18),
-    (2.0, 4.30),
-    (1.5, 6.02),
-    (1.0, 12.71),
-];
 
 /// The uncertainty of the logarithm of a value.
 #[derive(Clone, Copy)]
@@ -97,10 +83,10 @@ impl Noise {
     pub fn factor(self, other: Noise) -> f64 {
         let variance = self.variance + other.variance;
         let share = |noise: Noise| (noise.variance / variance).powi(2) / noise.freedom;
-        // Rounding must not put exactly 2 degrees of freedom into the row for 1.5.
-        let freedom = 1.0 / (share(self) + share(other)) + 1e-9;
-        let row = T_95.iter().find(|(least, _)| freedom >= *least).unwrap_or(&T_95[T_95.len() - 1]);
-        (row.1 * variance.sqrt()).exp()
+        let freedom = 1.0 / (share(self) + share(other));
+        // Values that do not vary have no degrees of freedom, and no uncertainty.
+        let t = student(freedom).map_or(0.0, |it| it.inverse_cdf(1.0 - CHANCE_MAX / 2.0));
+        (t * variance.sqrt()).exp()
     }
 }
 
@@ -109,18 +95,18 @@ impl Noise {
 pub fn chance(ratios: &[f64]) -> f64 {
     let Noise { variance, freedom, .. } = Noise::of_rounds(ratios);
     let mean = ratios.iter().map(|ratio| ratio.ln()).sum::<f64>() / ratios.len() as f64;
-    // With t = √freedom × tan(angle), Student's density is proportional to a power of the cosine.
-    let area_from = |angle: f64| {
-        let width = (FRAC_PI_2 - angle) / f64::from(SLICES);
-        let height = |slice| (angle + width * (f64::from(slice) + 0.5)).cos().powf(freedom - 1.0);
-        width * (0..SLICES).map(height).sum::<f64>()
-    };
-    area_from(mean.abs().atan2((variance * freedom).sqrt())) / area_from(0.0)
+    // Ratios that are all exactly 1 give 0 / 0, on which `sf` would panic.
+    let t = Some(mean.abs() / variance.sqrt()).filter(|t| !t.is_nan());
+    student(freedom).zip(t).map_or(1.0, |(student, t)| 2.0 * student.sf(t))
 }
 
 /// Returns true if so many samples are enough for a quantile.
 pub fn has_tail(samples: f64, quantile: f64) -> bool {
     (samples * (1.0 - quantile)).round() >= TAIL_SAMPLES_MIN
+}
+
+fn student(freedom: f64) -> Option<StudentsT> {
+    StudentsT::new(0.0, 1.0, freedom.clamp(1.0, FREEDOM_MAX)).ok()
 }
 
 fn variance(values: &[f64]) -> f64 {
@@ -137,6 +123,18 @@ fn robust_variance(values: &[f64]) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use super::Noise;
+
+    #[test]
+    fn the_factor_agrees_with_the_table_of_students_t() {
+        let steady = Noise::of_rounds(&[5.0; 2]);
+        for (freedom, t) in [(1.0, 12.706), (2.0, 4.303), (30.0, 2.042), (f64::MAX, 1.962)] {
+            let factor = Noise { variance: 1.0, freedom, source: "" }.factor(steady);
+            assert!((factor.ln() - t).abs() < 1e-3, "{freedom}: {}", factor.ln());
+        }
+        assert_eq!(steady.factor(steady), 1.0);
+    }
+
     #[test]
     fn the_chance_agrees_with_the_table_of_students_t() {
         // Builds `count` ratios whose logarithms have a mean of `t` standard errors.

@@ -1,7 +1,7 @@
 //! Checks the files and tables on reports whose results are known.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use hdrhistogram::Histogram;
 use serde_json::{Value, json};
@@ -61,12 +61,6 @@ fn html_page(document: &Document) -> String {
 
 fn json(runs: Vec<Run>) -> Value {
     serde_json::from_str(&document(runs).to_json().expect("encodes")).expect("parses")
-}
-
-fn directory(test: &str) -> PathBuf {
-    let path = std::env::temp_dir().join(format!("ringbolt-{test}-{}", std::process::id()));
-    std::fs::create_dir_all(&path).expect("creates");
-    path
 }
 
 #[test]
@@ -137,7 +131,8 @@ fn hgrm_merges_rounds_and_gives_each_server_a_safe_name() {
 
 #[test]
 fn a_report_replaces_neither_a_binary_file_nor_a_file_that_the_user_has_not_named() {
-    let directory = directory("report-foreign");
+    let temporary = tempfile::tempdir().expect("creates");
+    let directory = temporary.path();
     let [snapshot, first, notes, second] =
         ["snapshot.db", "out.txt", "out.b-put.txt", "out.b-put.2.txt"].map(|it| directory.join(it));
     std::fs::write(&snapshot, [0; 16]).expect("written");
@@ -151,12 +146,12 @@ fn a_report_replaces_neither_a_binary_file_nor_a_file_that_the_user_has_not_name
         assert!(files.iter().map(|(path, _)| path).eq([&first, &second]));
         files.iter().for_each(|(path, text)| std::fs::write(path, text).expect("written"));
     }
-    std::fs::remove_dir_all(directory).expect("removes");
 }
 
 #[test]
 fn a_file_that_fails_does_not_stop_the_others_and_links_stay() {
-    let directory = directory("report-files");
+    let temporary = tempfile::tempdir().expect("creates");
+    let directory = temporary.path();
     let link = directory.join("link.csv");
     std::os::unix::fs::symlink("real.csv", &link).expect("links");
     let mut options = Options { csv: Some(link.clone()), ..Options::default() };
@@ -170,7 +165,6 @@ fn a_file_that_fails_does_not_stop_the_others_and_links_stay() {
     assert!(error.to_string().starts_with("--json: cannot write"), "{error}");
     assert!(link.is_symlink());
     assert!(std::fs::read_to_string(&link).expect("written").starts_with("server,"));
-    std::fs::remove_dir_all(directory).expect("removes");
 }
 
 #[test]

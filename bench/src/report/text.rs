@@ -1,6 +1,8 @@
 //! Numbers, ratios, units and foreign names as text for a reader.
 
 pub use ringbolt_connect::text::printable;
+use textwrap::core::Word;
+use textwrap::{Options, WordSeparator, WordSplitter};
 
 use super::rounds::Spread;
 
@@ -54,7 +56,8 @@ pub fn duration(seconds: f64) -> String {
     if seconds > 0.0 { latency(seconds * 1e6) } else { NONE.to_owned() }
 }
 
-/// Formats a size in the decimal unit that fits it.
+/// Formats a size in the decimal unit that fits it. `bytesize` has neither significant digits nor
+/// negative sizes, which a difference can be.
 fn size(bytes: f64) -> String {
     let units = [("TB", 1e12), ("GB", 1e9), ("MB", 1e6), ("KB", 1e3)];
     match units.iter().find(|(_, unit)| bytes.abs() >= 0.9995 * unit) {
@@ -169,16 +172,10 @@ pub fn list(items: &[String]) -> String {
 /// Breaks a text after spaces and commas into lines of [`WIDTH`], each with a line feed. All but
 /// the first begin with `indent`. A longer word, such as a path, stays whole and can be copied.
 pub fn wrap(text: &str, indent: &str) -> String {
-    let (mut out, mut line) = (String::new(), String::new());
-    for word in text.split_inclusive([' ', ',']) {
-        let width = line.chars().count() + word.trim_end().chars().count();
-        if width > WIDTH && !line.trim().is_empty() && word != " " {
-            out += &format!("{}\n", line.trim_end());
-            indent.clone_into(&mut line);
-        }
-        line += word;
-    }
-    format!("{out}{}\n", line.trim_end())
+    let words =
+        WordSeparator::Custom(|line| Box::new(line.split_inclusive([' ', ',']).map(Word::from)));
+    let options = Options::new(WIDTH).break_words(false).word_splitter(WordSplitter::NoHyphenation);
+    textwrap::fill(text, options.word_separator(words).subsequent_indent(indent)) + "\n"
 }
 
 #[cfg(test)]

@@ -2,8 +2,12 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use procfs::process::{Process, Task};
+use procfs::{CpuTime, CurrentSI, KernelStats};
+
+use super::inspect;
 
 /// The most by which a difference of two values of [`of_process`] is off.
 const ROUNDING: Duration = Duration::from_millis(20);
@@ -25,8 +29,8 @@ pub struct Used {
 /// The times of one process since its start.
 struct Clocks {
     process: Duration,
-    /// Each thread, by its directory.
-    threads: HashMap<PathBuf, Thread>,
+    /// Each thread, by its id.
+    threads: HashMap<i32, Thread>,
 }
 
 #[derive(Clone, Default)]
@@ -95,8 +99,8 @@ impl Used {
 
 impl Clocks {
     fn read(id: u32) -> io::Result<Clocks> {
-        let tasks = std::fs::read_dir(format!("/proc/{id}/task"))?.flatten().map(|it| it.path());
-        let threads = tasks.filter_map(|task| of_thread(&task).map(|it| (task, it))).collect();
+        let tasks = inspect(id, Process::tasks)?.flatten();
+        let threads = tasks.filter_map(|task| Some((task.tid, of_thread(&task)?))).collect();
         Ok(Clocks { process: of_process(id)?, threads })
     }
 }
@@ -104,15 +108,12 @@ impl Clocks {
 impl CpuTicks {
     /// Returns the current counts, unless `/proc/stat` is unreadable.
     pub fn now() -> Option<CpuTicks> {
-        CpuTicks::parse(&std::fs::read_to_string("/proc/stat").ok()?)
+        CpuTicks::of(&KernelStats::current().ok()?.total)
     }
 
-    /// The first line has the totals of all cores. Source: `proc_stat(5)`.
-    fn parse(stat: &str) -> Option<CpuTicks> {
-        let words = stat.lines().next()?.split_whitespace().skip(1);
-        let ticks: Vec<u64> = words.map_while(|word| word.parse().ok()).collect();
-        let &[user, nice, system, idle, iowait, irq, softirq, stolen] = ticks.first_chunk()?;
-        Some(CpuTicks { ran: user + nice + system + irq + softirq, idle: idle + iowait, stolen })
+    fn of(time: &CpuTime) -> Option<CpuTicks> {
+        let ran = time.user + time.nice + time.system + time.irq? + time.softirq?;
+        Some(CpuTicks { ran, idle: time.idle + time.iowait?, stolen: time.steal? })
     }
 
     /// Returns the ticks that have passed since `before`.
@@ -147,61 +148,60 @@ impl CpuTicks {
 
 /// Returns the user and system CPU time of a process so far, each rounded down to 10 ms.
 pub fn of_process(id: u32) -> io::Result<Duration> {
-    let text = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
-    let after = text.rsplit(')').next().unwrap_or_default();
-    let fields: Vec<&str> = after.split_whitespace().collect();
-    let ticks = |at: usize| fields.get(at).and_then(|field| field.parse::<u64>().ok());
-    Ok(Duration::from_millis((ticks(11).unwrap_or(0) + ticks(12).unwrap_or(0)) * 10))
+    let stat = inspect(id, Process::stat)?;
+    Ok(Duration::from_millis((stat.utime + stat.stime) * 10))
 }
 
 /// Returns a thread's name and times, unless it has ended.
-fn of_thread(task: &Path) -> Option<Thread> {
-    let read = |file| std::fs::read_to_string(task.join(file)).ok();
-    let (name, text) = (read("comm")?.trim().to_owned(), read("schedstat")?);
-    let mut times = text.split(' ').map_while(|ns| ns.parse().ok()).map(Duration::from_nanos);
-    Some(Thread { name, ran: times.next()?, waited: times.next()? })
+fn of_thread(task: &Task) -> Option<Thread> {
+    let times = task.schedstat().ok()?;
+    let [ran, waited] = [times.sum_exec_runtime, times.run_delay].map(Duration::from_nanos);
+    Some(Thread { name: task.stat().ok()?.comm, ran, waited })
 }
 
 #[cfg(test)]
 mod tests {
+    use procfs::FromReadSI;
+
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
 
-    fn clocks(process: u32, threads: &[(&str, u32)]) -> Clocks {
-        let thread = |(id, ms): &(&str, u32)| {
-            (id.into(), Thread { name: (*id).to_owned(), ran: *ms * MS, waited: 2 * *ms * MS })
+    fn clocks(process: u32, threads: &[(i32, u32)]) -> Clocks {
+        let thread = |(id, ms): &(i32, u32)| {
+            (*id, Thread { name: id.to_string(), ran: *ms * MS, waited: 2 * *ms * MS })
         };
         Clocks { process: process * MS, threads: threads.iter().map(thread).collect() }
     }
 
     fn used(members: impl IntoIterator<Item = Clocks>) -> Used {
-        let (before, mut used) = (clocks(100, &[("1", 60), ("2", 45)]), Used::default());
+        let (before, mut used) = (clocks(100, &[(1, 60), (2, 45)]), Used::default());
         members.into_iter().for_each(|after| used.add(&before, after));
         used
     }
 
     #[test]
     fn cpu_time_is_exact_unless_a_thread_has_ended() {
-        assert_eq!(used([clocks(100, &[("1", 61), ("2", 45), ("3", 2)])]).all, 3 * MS);
-        assert_eq!(used([clocks(600, &[("1", 61)])]).all, 500 * MS);
+        assert_eq!(used([clocks(100, &[(1, 61), (2, 45), (3, 2)])]).all, 3 * MS);
+        assert_eq!(used([clocks(600, &[(1, 61)])]).all, 500 * MS);
         assert!(Stopwatch::start([0]).is_err());
     }
 
     /// With 40 % steal time, work takes longer although its CPU time is unchanged.
     #[test]
     fn ticks_give_the_idle_and_the_stolen_time() {
-        let before = CpuTicks::parse("cpu  100 5 50 900 7 10 10 3 0 0\ncpu0 1 2 3");
+        let text = b"cpu  100 5 50 900 7 10 10 3 0 0\nctxt 1\nbtime 1\nprocesses 1";
+        let stats = KernelStats::from_read(&text[..], procfs::current_system_info());
+        let before = CpuTicks::of(&stats.expect("parsed").total);
         assert_eq!(before, Some(CpuTicks { ran: 175, idle: 907, stolen: 3 }));
         let passed = CpuTicks { ran: 775, idle: 912, stolen: 403 }.since(before.expect("parsed"));
         assert_eq!((passed.idle(), passed.with_steal_time(300)), (50 * MS, 500));
-        assert_eq!(CpuTicks::parse("no such line"), None);
         assert_eq!(CpuTicks::default().with_steal_time(300), 300);
     }
 
     #[test]
     fn the_busiest_thread_is_that_of_the_window_in_any_member() {
-        let used = used([clocks(100, &[("1", 62), ("2", 48)]), clocks(110, &[("2", 52)])]);
+        let used = used([clocks(100, &[(1, 62), (2, 48)]), clocks(110, &[(2, 52)])]);
         assert_eq!((used.busiest(), used.all, used.waited), (7 * MS, 12 * MS, 24 * MS));
         assert_eq!(used.thread("1").expect("it runs"), 2 * MS);
         assert!(used.thread("3").is_err());

@@ -19,12 +19,14 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use procfs::ProcResult;
+use procfs::net::TcpState;
+use procfs::process::{FDTarget, Process};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::certificates::Certificates;
-use crate::client::{Connection, Endpoint, Target, http_get, method};
-use crate::driver::number_after;
+use crate::client::{Connection, Endpoint, Metrics, Target, http_get, method};
 use crate::limits::{
     CHECKPOINT_POLL_INTERVAL, LOG_TAIL_BYTES_MAX, READY_S_MAX, RESPONSE_S_MAX, SETTLE_S,
 };
@@ -277,20 +279,11 @@ impl Server {
     pub fn connect(&self) -> io::Result<Connection> {
         if self.profile.has_unix_socket {
             Connection::open(&self.unix())
-        } else if self.is_listening()? {
+        } else if inspect(self.id(), |process| is_listening(process, self.port))? {
             Connection::open(&self.tcp())
         } else {
             Err(io::Error::other(format!("the process does not listen on port {}", self.port)))
         }
-    }
-
-    /// Returns true if the process itself holds the listening socket of its client port.
-    fn is_listening(&self) -> io::Result<bool> {
-        let table = std::fs::read_to_string("/proc/net/tcp")?;
-        let sockets = listening_sockets(&table, self.port);
-        let open = std::fs::read_dir(format!("/proc/{}/fd", self.id()))?;
-        let mut links = open.filter_map(|entry| std::fs::read_link(entry.ok()?.path()).ok());
-        Ok(links.any(|link| sockets.contains(&link)))
     }
 
     /// Returns the process id. Without a process it returns 0, for which `/proc` has no entry.
@@ -327,10 +320,7 @@ impl Server {
 
     /// Returns the resident set size.
     pub fn resident_bytes(&self) -> io::Result<u64> {
-        let id = self.id();
-        let text = std::fs::read_to_string(format!("/proc/{id}/statm"))?;
-        let pages: u64 = text.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0);
-        Ok(pages * rustix::param::page_size() as u64)
+        Ok(inspect(self.id(), Process::statm)?.resident * procfs::page_size())
     }
 
     /// Returns the disk space allocated to the data directory and to deleted files that are still
@@ -360,9 +350,7 @@ impl Server {
     /// Returns the file name of the newest checkpoint, and whether another is being written.
     pub fn checkpoints(&self) -> io::Result<(Option<OsString>, bool)> {
         let (mut newest, mut is_writing) = (None, false);
-        // An earlier release, which a comparison may run, has no folder member/.
-        let list = |store: &str| std::fs::read_dir(self.directory.join(store));
-        for entry in list("data/member/keyspaces/default").or(list("data/keyspaces/default"))? {
+        for entry in std::fs::read_dir(self.directory.join("data/member/keyspaces/default"))? {
             let name = entry?.file_name();
             if Path::new(&name).extension().is_some_and(|ending| ending == "checkpoint") {
                 newest = newest.max(Some(name));
@@ -391,7 +379,8 @@ impl Server {
     /// Returns a value from `/metrics`. `series` is the metric's name with its labels.
     pub fn metric(&self, series: &str) -> io::Result<f64> {
         let text = http_get(&self.http(), "/metrics", Duration::from_secs(RESPONSE_S_MAX))?;
-        number_after(&text, series)
+        Metrics::parse(&text)
+            .number(series)
             .ok_or_else(|| io::Error::other(format!("/metrics has no {series}")))
     }
 
@@ -428,19 +417,13 @@ impl Server {
 
     /// Returns the bytes written to storage so far: `write_bytes` in `/proc/PID/io`.
     pub fn written_bytes(&self) -> io::Result<u64> {
-        self.io_counter("write_bytes:")
+        Ok(inspect(self.id(), Process::io)?.write_bytes)
     }
 
     /// Like [`Server::written_bytes`], without cached pages that were deleted before writeback.
     pub fn stored_bytes(&self) -> io::Result<u64> {
-        Ok(self.written_bytes()?.saturating_sub(self.io_counter("cancelled_write_bytes:")?))
-    }
-
-    fn io_counter(&self, name: &str) -> io::Result<u64> {
-        let id = self.id();
-        let text = std::fs::read_to_string(format!("/proc/{id}/io"))?;
-        number_after(&text, name)
-            .ok_or_else(|| io::Error::other(format!("/proc/{id}/io has no {name}")))
+        let io = inspect(self.id(), Process::io)?;
+        Ok(io.write_bytes.saturating_sub(io.cancelled_write_bytes))
     }
 
     /// Waits until the server has written nothing for a second, but at most `SETTLE_S`.
@@ -461,18 +444,17 @@ impl Server {
     }
 }
 
-/// Returns the sockets in the text of `/proc/net/tcp` that listen on `port`, as `/proc/PID/fd`
-/// names them.
-fn listening_sockets(table: &str, port: u16) -> Vec<PathBuf> {
-    const STATE_LISTEN: &str = "0A";
-    let port = format!(":{port:04X}");
-    let socket = |line: &str| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [_, local, _, STATE_LISTEN, _, _, _, _, _, inode, ..] if local.ends_with(&port) => {
-            Some(PathBuf::from(format!("socket:[{inode}]")))
-        }
-        _ => None,
-    };
-    table.lines().filter_map(socket).collect()
+/// Reads something about a process from `/proc`.
+fn inspect<T>(id: u32, read: impl FnOnce(&Process) -> ProcResult<T>) -> io::Result<T> {
+    Process::new(id.cast_signed()).and_then(|process| read(&process)).map_err(io::Error::other)
+}
+
+/// Returns true if the process itself holds a socket that listens on `port`.
+fn is_listening(process: &Process, port: u16) -> ProcResult<bool> {
+    let mut sockets = process.tcp()?;
+    sockets.retain(|it| it.state == TcpState::Listen && it.local_address.port() == port);
+    let mut open = process.fd()?.flatten();
+    Ok(open.any(|file| sockets.iter().any(|it| file.target == FDTarget::Socket(it.inode))))
 }
 
 /// Returns the absolute path of a program. A bare name that is no file here is looked up on PATH.
@@ -524,7 +506,6 @@ impl Drop for Server {
 #[cfg(test)]
 mod tests {
     use std::net::TcpStream;
-    use std::os::fd::AsRawFd;
 
     use super::*;
 
@@ -532,10 +513,10 @@ mod tests {
     fn a_listener_is_found_by_its_port_and_a_connection_is_not() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
         let address = listener.local_addr().expect("an address");
-        let _connection = TcpStream::connect(address).expect("connected");
-        let table = std::fs::read_to_string("/proc/net/tcp").expect("readable");
-        let link = std::fs::read_link(format!("/proc/self/fd/{}", listener.as_raw_fd()));
-        assert_eq!(listening_sockets(&table, address.port()), [link.expect("a link")]);
+        let connection = TcpStream::connect(address).expect("connected");
+        let ports = [address.port(), connection.local_addr().expect("an address").port()];
+        let process = Process::myself().expect("readable");
+        assert_eq!(ports.map(|port| is_listening(&process, port).expect("read")), [true, false]);
     }
 
     #[test]

@@ -1,14 +1,12 @@
 //! The directory that holds all files of one command.
 
-use std::fs::{DirBuilder, File};
+use std::fs::{File, Permissions};
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// Random characters in the name. It is short because the path of a Unix socket is limited.
-const NAME_CHARACTERS: usize = 6;
-
-/// A directory that this process has created. Dropping it deletes it with its contents.
+/// A directory that this process has created. Dropping it deletes it with its contents. Unlike a
+/// `TempDir`, it warns if that fails, because it may hold many gigabytes.
 pub struct Scratch(PathBuf);
 
 impl Scratch {
@@ -22,11 +20,10 @@ impl Scratch {
     pub fn create_for(flag: &str, parent: &Path) -> io::Result<Scratch> {
         let create = || {
             std::fs::create_dir_all(parent)?;
-            let name: String = (0..NAME_CHARACTERS).map(|_| fastrand::alphanumeric()).collect();
-            let path = parent.canonicalize()?.join(format!("bench.{name}"));
-            // This fails if the name is taken, so no existing directory is ever deleted.
-            DirBuilder::new().mode(0o700).create(&path)?;
-            Ok(Scratch(path))
+            // The name is short because the path of a Unix socket is limited.
+            let mut builder = tempfile::Builder::new();
+            builder.prefix("bench.").permissions(Permissions::from_mode(0o700));
+            Ok(Scratch(builder.tempdir_in(parent.canonicalize()?)?.keep()))
         };
         create().map_err(|error: io::Error| {
             let parent = parent.display();

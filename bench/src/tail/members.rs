@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use crate::client::Target;
+use crate::client::{Metrics, Target};
 use crate::driver::{float, pause, whole};
 use crate::limits::{
     STALL_TIME_DEFAULT, TAIL_IDLE_CPU_MAX, TAIL_SETTLE_CHECKS_MAX, TAIL_SETTLE_INTERVAL_DIVISOR,
@@ -14,8 +14,8 @@ use crate::report::jobs::PASS;
 use crate::report::model::{Better, Figure};
 use crate::report::text::MICROSECONDS;
 
-const PASS_BUCKET: &str = "ringbolt_executor_pass_duration_seconds_bucket{";
-const CPU: &str = "process_cpu_seconds_total ";
+const PASSES: &str = "ringbolt_executor_pass_duration_seconds";
+const CPU: &str = "process_cpu_seconds_total";
 
 /// The cumulative counts of the passes of all members and threads, by their upper bound in µs.
 pub struct Passes(BTreeMap<u64, u64>);
@@ -28,10 +28,7 @@ pub fn term(target: &Target) -> io::Result<u64> {
 /// Waits until the members are idle, so that a job is not charged with the checkpoint of the one
 /// before it. Returns false if they stay busy. `time` is that of `--duration`.
 pub fn settle(target: &Target, time: Duration) -> io::Result<bool> {
-    let cpu_s = || -> f64 {
-        let text = metrics(target);
-        text.lines().filter_map(|line| line.strip_prefix(CPU)?.parse::<f64>().ok()).sum()
-    };
+    let cpu_s = || metrics(target).numbers(CPU).map(|(_, seconds)| seconds).sum::<f64>();
     let (interval, mut before) = (time / TAIL_SETTLE_INTERVAL_DIVISOR, cpu_s());
     let idle_s = TAIL_IDLE_CPU_MAX.as_secs_f64() * target.endpoints.len() as f64;
     for _ in 0..TAIL_SETTLE_CHECKS_MAX {
@@ -45,15 +42,15 @@ pub fn settle(target: &Target, time: Duration) -> io::Result<bool> {
 }
 
 /// Returns the metrics of all members, or nothing if one of them gives none.
-fn metrics(target: &Target) -> String {
+fn metrics(target: &Target) -> Metrics {
     let each = target.endpoints.iter().map(|it| target.metrics(it, STALL_TIME_DEFAULT));
-    each.collect::<io::Result<String>>().unwrap_or_default()
+    each.collect::<io::Result<Metrics>>().unwrap_or_default()
 }
 
 impl Passes {
     /// Reads the histogram. It is empty for a server that lacks it.
     pub fn scrape(target: &Target) -> Passes {
-        Passes::parse(&metrics(target))
+        Passes::of(&metrics(target))
     }
 
     /// Returns the upper bound of the highest bucket that has grown. Above the last bound, it
@@ -68,17 +65,11 @@ impl Passes {
         Some(Figure { is_lower_bound: enclosing.is_none(), ..figure })
     }
 
-    fn parse(text: &str) -> Passes {
-        let bucket = |line: &str| {
-            let (labels, count) = line.strip_prefix(PASS_BUCKET)?.split_once("} ")?;
-            let bound = labels.split(',').find_map(|label| label.strip_prefix("le="))?;
-            let seconds: f64 = bound.trim_matches('"').parse().ok()?;
-            Some((whole((seconds * 1e6).round()), whole(count.parse().ok()?)))
-        };
+    fn of(metrics: &Metrics) -> Passes {
         let mut counts = BTreeMap::<u64, u64>::new();
-        for (bound, count) in text.lines().filter_map(bucket) {
-            let total = counts.entry(bound).or_default();
-            *total = total.saturating_add(count);
+        for (_, bucket) in metrics.buckets(PASSES) {
+            let total = counts.entry(whole((bucket.less_than * 1e6).round())).or_default();
+            *total = total.saturating_add(whole(bucket.count));
         }
         Passes(counts)
     }
@@ -92,11 +83,12 @@ mod tests {
     fn passes(counts: [u64; 3]) -> Passes {
         let lines = ["0.001", "0.025", "+Inf"].iter().zip(counts).map(|(bound, count)| {
             format!(
-                "{PASS_BUCKET}shard=\"0\",le=\"{bound}\"}} {count:e}\n\
-                 {PASS_BUCKET}shard=\"1\",le=\"{bound}\"}} 4\n"
+                "{PASSES}_bucket{{shard=\"0\",le=\"{bound}\"}} {count:e}\n\
+                 {PASSES}_bucket{{shard=\"1\",le=\"{bound}\"}} 4\n"
             )
         });
-        Passes::parse(&lines.collect::<Vec<_>>().concat())
+        let text = format!("# TYPE {PASSES} histogram\n{}", lines.collect::<Vec<_>>().concat());
+        Passes::of(&Metrics::parse(&text))
     }
 
     #[test]
@@ -109,6 +101,7 @@ mod tests {
         assert_eq!(longest([15, 17, 18]), Some((25_000, false)));
         assert_eq!(longest([15, 17, 19]), Some((25_000, true)));
         assert_eq!(longest([1, 1, 1]), None, "a restarted server");
-        assert!(Passes::parse("").longest_since(&Passes::parse("")).is_none());
+        let none = Passes::of(&Metrics::default());
+        assert!(none.longest_since(&none).is_none());
     }
 }

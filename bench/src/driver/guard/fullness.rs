@@ -10,11 +10,12 @@ use std::io;
 use ringbolt_proto::ringboltpb::{TopRequest, TopResponse};
 
 use super::{CREDIT_SHARE_MAX, FILL_SHARE_MAX, Resource, Room};
-use crate::client::{Code, Status, Target};
-use crate::driver::{float, number_after};
+use crate::client::{Code, Metrics, Status, Target};
+use crate::driver::float;
 use crate::limits::METRICS_TIME_MAX;
 
 const TOP: &str = "/ringboltpb.Activity/Top";
+const RATIO: &str = "ringbolt_fullness_ratio";
 const MIB: f64 = 1024.0 * 1024.0;
 /// A charged byte may take this much, with the index and the allocator's waste.
 const GROWTH_FACTOR: f64 = 1.5;
@@ -54,22 +55,22 @@ impl Fullness {
             );
         }
         let fullness = Fullness { member, has_metrics: metrics.is_some(), has_top: top.is_ok() };
-        Some((fullness, Figures::of(metrics.as_deref(), top.ok())?.room()?))
+        Some((fullness, Figures::of(metrics.as_ref(), top.ok())?.room()?))
     }
 
     /// Returns the resource with the least room, or `None` if the member does not answer.
     pub fn read(&self) -> Option<Room> {
         let metrics = self.has_metrics.then(|| metrics(&self.member)).flatten();
         let top = self.has_top.then(|| top(&self.member).ok()).flatten();
-        Figures::of(metrics.as_deref(), top)?.room()
+        Figures::of(metrics.as_ref(), top)?.room()
     }
 }
 
 impl Figures {
     /// `/metrics` has the ratio of each resource, and `Top` only the highest. But only `Top` has
     /// the resident memory without mapped files.
-    fn of(metrics: Option<&str>, top: Option<TopResponse>) -> Option<Figures> {
-        let Some(text) = metrics else {
+    fn of(metrics: Option<&Metrics>, top: Option<TopResponse>) -> Option<Figures> {
+        let Some(metrics) = metrics else {
             let top = top?;
             let resource =
                 Resource::ALL.into_iter().find(|it| it.name() == top.fullest_resource)?;
@@ -80,17 +81,17 @@ impl Figures {
             });
         };
         let ratio = |resource: Resource| {
-            let series = format!("ringbolt_fullness_ratio{{resource=\"{}\"}}", resource.name());
-            Some((resource, number_after(text, &series)?))
+            let series = format!("{RATIO}{{resource=\"{}\"}}", resource.name());
+            Some((resource, metrics.number(&series)?))
         };
         let resident_bytes = match top {
             Some(top) => float(top.resident_bytes),
-            None => number_after::<f64>(text, "process_resident_memory_bytes")? - MAPPED_BYTES_MAX,
+            None => metrics.number("process_resident_memory_bytes")? - MAPPED_BYTES_MAX,
         };
         Some(Figures {
             ratios: [Resource::Memory, Resource::Disk].into_iter().filter_map(ratio).collect(),
             resident_bytes,
-            stored_bytes: number_after(text, "ringbolt_store_stored_bytes")?,
+            stored_bytes: metrics.number("ringbolt_store_stored_bytes")?,
         })
     }
 
@@ -114,9 +115,9 @@ impl Figures {
     }
 }
 
-fn metrics(member: &Target) -> Option<String> {
-    let text = member.metrics(member.endpoint(0), METRICS_TIME_MAX).ok()?;
-    text.contains("ringbolt_fullness_ratio").then_some(text)
+fn metrics(member: &Target) -> Option<Metrics> {
+    let metrics = member.metrics(member.endpoint(0), METRICS_TIME_MAX).ok();
+    metrics.filter(|metrics| metrics.numbers(RATIO).next().is_some())
 }
 
 /// Takes the first response and hangs up, because a member counts all calls while `Top` is open.
@@ -131,15 +132,18 @@ fn top(member: &Target) -> io::Result<TopResponse> {
 mod tests {
     use super::*;
 
+    /// The metrics begin with malformed lines, which must not hide the rest.
     fn room(memory: f64, disk: f64, top: Option<TopResponse>) -> (Resource, f64) {
         let text = format!(
-            "ringbolt_fullness_ratio{{resource=\"quota\"}} 0.99\n\
+            "<html>\n# TYPE\nodd{{a=\"1}} 2\nringbolt_store_stored_bytes many\n\
+             ringbolt_fullness_ratio{{resource=\"quota\"}} 0.99\n\
              ringbolt_fullness_ratio{{resource=\"memory\"}} {memory}\n\
              ringbolt_fullness_ratio{{resource=\"disk\"}} {disk}\n\
              process_resident_memory_bytes {:e}\nringbolt_store_stored_bytes 0",
             124.0 * MIB
         );
-        let room = Figures::of(Some(&text), top).and_then(|it| it.room()).expect("figures");
+        let figures = Figures::of(Some(&Metrics::parse(&text)), top);
+        let room = figures.and_then(|it| it.room()).expect("figures");
         (room.resource, room.capacity_bytes / MIB)
     }
 

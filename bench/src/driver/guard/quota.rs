@@ -5,7 +5,6 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, StatusRequest, S
 use super::{Resource, Room};
 use crate::client::{Connection, Target, method};
 use crate::driver::messages::{PREFIX, PREFIX_END};
-use crate::driver::number_after;
 use crate::limits::METRICS_TIME_MAX;
 
 /// The quota of the store behind the first endpoint.
@@ -71,8 +70,8 @@ impl Quota {
 fn quota(target: &Target) -> Option<(f64, StatusResponse)> {
     let status = target.status(0).ok()?;
     let of_metrics = || {
-        let text = target.metrics(target.endpoint(0), METRICS_TIME_MAX).ok()?;
-        number_after(&text, "etcd_server_quota_backend_bytes")
+        let metrics = target.metrics(target.endpoint(0), METRICS_TIME_MAX).ok()?;
+        metrics.number("etcd_server_quota_backend_bytes")
     };
     let bytes = Some(status.db_size_quota as f64).filter(|it| *it != 0.0).or_else(of_metrics)?;
     // A negative quota is none.
