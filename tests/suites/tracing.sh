@@ -120,7 +120,7 @@ check_apiserver() {
     start_receiver
     start_server store "${TRACING[@]}"
     write_kubeconfig
-    manual_block tracing.md Kubernetes 1 yaml |
+    manual_block ../guides/tracing.md Kubernetes 1 yaml |
         sed "s/localhost:4317/$COLLECTOR/; s/10000/1000000/" >"$WORK/tracing.yaml"
     start_apiserver "$URL" --tracing-config-file="$WORK/tracing.yaml"
     wait_for 30 "the namespace" kube get namespace default

@@ -18,7 +18,7 @@ revert() { "$ADMIN" revert --namespace=shop "$@"; }
 
 succeeds() { "$@" >"$WORK/output" 2>&1 || fail "$*"; }
 
-run_manual() { (block=$(manual_block revert.md 'A deleted namespace' "$1") && cd "$WORK" && bash -ec "$block"); }
+run_manual() { (block=$(manual_block ../guides/revert.md 'A deleted namespace' "$1") && cd "$WORK" && bash -ec "$block"); }
 
 revision_now() { etcdctl get none -w json | jq .header.revision; }
 

@@ -23,7 +23,7 @@ const CLUSTER: &[Row] = &[
         words: &["its data is gone", "another cluster … counts it as a member"],
         cause: "The data directory is missing, empty or old.",
         next: "Mount the volume, or [replace the \
-               member](../manual/accidents.md#replacing-a-member).",
+               member](../manual/cluster.md#replacing-a-member).",
     },
     Row {
         words: &["already been bootstrapped, and runs at"],
@@ -34,7 +34,7 @@ const CLUSTER: &[Row] = &[
     Row {
         words: &["no WAL names the peers", "none is repaired in place"],
         cause: "This member's data is damaged or incomplete, and its peers cannot repair it.",
-        next: "[Replace it](../manual/accidents.md#replacing-a-member).",
+        next: "[Replace it](../manual/cluster.md#replacing-a-member).",
     },
     Row {
         words: &["cannot link through an HTTP proxy"],
@@ -49,7 +49,7 @@ const CLUSTER: &[Row] = &[
         cause: "During a move from etcd, this member's keys differ from the others', or it has too \
                 little memory or disk space.",
         next: "See [differences](../manual/moving-from-etcd.md#if-members-differ) and \
-               [shortages](../manual/moving-reference.md#if-the-member-runs-short).",
+               [shortages](moving-from-etcd.md#if-the-member-runs-short).",
     },
     Row {
         words: &["cannot fetch cluster info"],
@@ -97,7 +97,7 @@ const CLUSTER: &[Row] = &[
         words: &["no leader is elected"],
         cause: "Too few voters run with their data.",
         next: "Start the voters that the log line lists in `missing`. If their data is gone, \
-               [force a new cluster](../manual/cluster.md#loss-of-the-quorum).",
+               [force a new cluster](recovery.md#forcing-a-new-cluster).",
     },
     Row {
         words: &["this keyspace has not started"],
@@ -108,7 +108,7 @@ const CLUSTER: &[Row] = &[
         words: &["the leader lacks entries"],
         cause: "A quorum was started from old copies of the data, and lacks entries that this \
                 member has.",
-        next: "[Choose whose data to keep](../manual/accidents.md#two-histories).",
+        next: "[Choose whose data to keep](recovery.md#a-peer-belongs-to-another-history).",
     },
     Row {
         words: &["the voters have lost entries", "were converted again"],
@@ -138,21 +138,21 @@ const DIRECTORIES: &[Row] = &[
         cause: "The folder `member/keyspaces/default` is missing or empty, as after an incomplete \
                 copy, so the server would serve an empty store without a login.",
         next: "Mount the folder, or copy it again. If it is lost, see [The default keyspace is \
-               missing](../manual/accidents.md#the-default-keyspace-is-missing).",
+               missing](recovery.md#the-files-of-its-default-keyspace-are-missing).",
     },
     Row {
         words: &["as if to reset this member"],
         cause: "A script for etcd has emptied `member/snap` or `member/wal`, which leaves \
                 Ringbolt's store in place. The start is refused if the flags ask for a new \
                 cluster.",
-        next: "[Finish the reset](../manual/accidents.md#a-reset-that-had-no-effect), or run the \
+        next: "[Finish the reset](recovery.md#as-if-to-reset-this-member), or run the \
                printed command to keep the old store.",
     },
     Row {
         words: &["was restored for a cluster of"],
         cause: "The restore lacked this cluster's `--name` and `--initial-cluster`, so each member \
                 would serve a store of its own.",
-        next: "[Restore again](../manual/backup.md#after-the-loss-of-the-quorum) with the printed \
+        next: "[Restore again](../manual/backup.md#restoring-a-cluster) with the printed \
                flags. To serve the store alone, start it without `--initial-cluster`.",
     },
     Row {
@@ -232,14 +232,14 @@ const DIRECTORIES: &[Row] = &[
         words: &["is missing or empty, but", "no WAL found"],
         cause: "The WAL's disk is not mounted, or has died.",
         next: "Mount it. If the WAL is gone, the printed `recover` command [keeps the last \
-               checkpoint](../manual/troubleshooting.md#accepting-a-loss). If no other member of \
+               checkpoint](recovery.md#accepting-a-loss). If no other member of \
                the cluster is left, then use `--force-new-cluster`.",
     },
     Row {
         words: &["holds a WAL … is missing or empty"],
         cause: "The data directory is gone, and its WAL is left.",
         next: "Mount the data directory, or [replace the \
-               member](../manual/accidents.md#replacing-a-member), which sets that WAL aside.",
+               member](../manual/cluster.md#replacing-a-member), which sets that WAL aside.",
     },
     Row {
         words: &["There is no checkpoint"],
@@ -256,10 +256,10 @@ const DIRECTORIES: &[Row] = &[
     Row {
         words: &["or give up what follows with", "the manifest … is missing"],
         cause: "The WAL is damaged. In a [copy of a running \
-                member](../manual/backup.md#a-copy-of-the-directory), the files changed during the \
+                member](backup.md#a-copy-of-a-running-member), the files changed during the \
                 copying, or the server cannot rule out damage.",
         next: "The printed command keeps the last intact state, and discards the later writes. \
-               [Make a dry run and a copy first](../manual/troubleshooting.md#accepting-a-loss), \
+               [Make a dry run and a copy first](recovery.md#accepting-a-loss), \
                and restore a backup if that is newer.",
     },
     Row {
@@ -276,7 +276,7 @@ const DIRECTORIES: &[Row] = &[
         cause: "The WAL is an earlier copy, or `recover` ran while its volume was unmounted.",
         next: "Put the current WAL back. After such a `recover`, it may be hidden under the mount \
                point. Keep the outdated WAL, and [rescue its \
-               writes](../manual/accidents.md#an-outdated-wal).",
+               writes](recovery.md#is-an-outdated-copy).",
     },
     Row {
         words: &["which this keyspace used last"],
@@ -291,7 +291,7 @@ const DIRECTORIES: &[Row] = &[
     Row {
         words: &["this keyspace has been served"],
         cause: "The keyspace had data, but its volume is missing on too many members.",
-        next: "Mount it, or [accept the loss](../manual/accidents.md#giving-up-a-keyspaces-data).",
+        next: "Mount it, or [accept the loss](recovery.md#this-keyspace-has-been-served).",
     },
 ];
 
@@ -311,7 +311,7 @@ const MACHINE: &[Row] = &[
         words: &["input/output error"],
         cause: "The disk fails.",
         next: "Check the disk and `dmesg`, and start again. If the file stays unreadable, treat it \
-               as [damaged](../manual/troubleshooting.md).",
+               as [damaged](recovery.md#failed-to-open-wal).",
     },
     Row {
         words: &[
@@ -354,7 +354,7 @@ const MACHINE: &[Row] = &[
         words: &["is locked", "in use by another process", "has locked this WAL"],
         cause: "Another process uses the files.",
         next: "Stop that process, or give this one directories of its own. A server with free \
-               ports [waits](../manual/accidents.md#a-directory-that-is-in-use) for its data \
+               ports [waits](recovery.md#the-directory-is-in-use-by-another-process) for its data \
                directory instead.",
     },
     Row {
@@ -380,7 +380,7 @@ const ETCD: &[Row] = &[
         words: &["restore a single member", "Do not restore a cluster member"],
         cause: "etcd's files are damaged or incomplete.",
         next: "Restore a single member from a copy or a snapshot. In a cluster, [replace the \
-               member](../manual/accidents.md#replacing-a-member).",
+               member](../manual/cluster.md#replacing-a-member).",
     },
     Row {
         words: &["has no WAL of etcd"],

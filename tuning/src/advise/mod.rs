@@ -269,7 +269,7 @@ fn contradictions(rules: &Rules<'_>) -> Vec<String> {
     ])
 }
 
-/// Says which data can be lost with these settings, as docs/manual/durability.md states it.
+/// Says which data can be lost with these settings, as docs/reference/durability.md states it.
 fn loss(probe: &Probe, fsync: &str, settings: &[Line]) -> String {
     let interval = settings.iter().find(|line| line.key == "flush-interval");
     let interval = interval.and_then(|line| line.value.as_deref()).unwrap_or("100ms");

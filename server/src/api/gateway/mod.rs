@@ -12,7 +12,7 @@
 //! - GW4 Memory pressure never changes how a response is framed. A message that must be sent as one
 //!   piece (one HTTP/1 chunk) waits until there is memory for all of it, instead of being split.
 //!
-//! Differences from etcd beyond those in docs/manual/json-gateway.md:
+//! Differences from etcd beyond those in docs/reference/json-gateway.md:
 //! - HTTP/2 without TLS is served, and responses flow while an HTTP/1 request is still open.
 //! - A unary route on a WebSocket responds and closes, where etcd never responds.
 //! - Both `Content-Length` and `Transfer-Encoding`, or a folded header field, get status 400,

@@ -1,5 +1,5 @@
 //! Runs in which `safe` and `unsafe-no-fsync` members work together, and change their mode at
-//! restarts. They check what `docs/manual/durability.md` promises of such a cluster:
+//! restarts. They check what `docs/reference/durability.md` promises of such a cluster:
 //!
 //! - A member has to recover lost entries from its peers only after a power cut that hit unsynced
 //!   writes. `history` accepts lost writes, or the revision jump (fence) after them, only if a
