@@ -91,7 +91,7 @@ const PROBLEMS: [Problem; 11] = [
         check: "history",
         state: "conflict",
         cause: "has a peer with another history of this cluster's data.",
-        next_step: "Decide which data to keep. See \"Two histories\" in the manual's accidents.md.",
+        next_step: "Decide which data to keep. See \"another history\" in reference/recovery.md.",
     },
     Problem {
         reason: "members_differ",

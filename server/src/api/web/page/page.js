@@ -49,7 +49,7 @@ const PROBLEMS = new Map(Object.entries({
   recovering: ["This member may have lost writes, and does not vote until it has caught up.",
     "Make sure that all other members are running."],
   history_conflict: ["A peer holds a different history of this cluster's data.",
-    "Decide at once which data to keep. See “Two histories” in the manual."],
+    "Decide at once which data to keep. See “another history” in reference/recovery.md."],
   members_differ: ["This member's keys differ from those of a peer.",
     "Pause the move from etcd. See “If members differ” in the manual."],
   peer_unreachable: ["Another member is unreachable.",
