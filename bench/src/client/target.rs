@@ -9,12 +9,11 @@ use std::time::Duration;
 use ringbolt_connect::flags::{ConnectionOptions, Login, Settings, Tool, subcommands_first};
 use ringbolt_connect::text::printable;
 use ringbolt_proto::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, MemberListRequest, MemberListResponse,
-    StatusRequest, StatusResponse,
+    AuthenticateRequest, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
 
 use super::{
-    Connection, Endpoint, Metrics, Purpose, Status, Token, clusters, http_get, method, refusal,
+    Connection, Endpoint, Metrics, Purpose, Token, clusters, http_get, log_in, method, refusal,
 };
 use crate::flags;
 use crate::limits::{DIAL_TIME_DEFAULT, STALL_TIME_DEFAULT};
@@ -261,8 +260,10 @@ impl Target {
         if let Some(user) = &self.user
             && token.as_ref().is_none_or(Token::is_due)
         {
-            *token = authenticate(&mut connection, user)
-                .map_err(|error| io::Error::other(format!("{endpoint}: --user: {error}")))?;
+            let call = |request: &_| connection.request(method::AUTHENTICATE, request);
+            *token = log_in(&user.name, &user.password, call)
+                .map_err(|error| io::Error::other(format!("{endpoint}: --user: {error}")))?
+                .map(Token::new);
         }
         token.iter().for_each(|token| connection.set_token(&token.text));
         Ok(connection)
@@ -283,18 +284,5 @@ impl Target {
     /// Asks [`Target::endpoint`] for its status.
     pub fn status(&self, index: usize) -> io::Result<StatusResponse> {
         self.connect(index)?.request(method::STATUS, &StatusRequest::default())
-    }
-}
-
-/// Like etcd's client, goes on without a token if the server has auth disabled.
-fn authenticate(
-    connection: &mut Connection,
-    user: &AuthenticateRequest,
-) -> io::Result<Option<Token>> {
-    let is_disabled = |status: &Status| status.message.ends_with("authentication is not enabled");
-    match connection.request::<AuthenticateResponse>(method::AUTHENTICATE, user) {
-        Ok(response) => Ok(Some(Token::new(response.token))),
-        Err(error) if Status::of(&error).is_some_and(is_disabled) => Ok(None),
-        Err(error) => Err(error),
     }
 }

@@ -1,39 +1,18 @@
 //! The traffic model: what a Kubernetes cluster of a given size stores and writes.
 
-use std::ops::RangeInclusive;
 use std::time::Duration;
+
+pub use ringbolt_client::kubernetes::*;
 
 use crate::driver::whole;
 use crate::values::mix;
 
-/// The size of a node's Lease object.
-pub const NODE_LEASE_BYTES: usize = 500;
-/// The kubelet's interval for renewing it.
-pub const NODE_LEASE_INTERVAL_S: f64 = 10.0;
-/// The size of a Node object.
-pub const NODE_BYTES: usize = 6_000;
-/// The kubelet's interval for reporting an unchanged status.
-pub const NODE_INTERVAL_S: f64 = 300.0;
-/// The sizes of pods, which are uniformly distributed over the ReplicaSets.
-pub const POD_BYTES: RangeInclusive<usize> = 10_000..=20_000;
 /// The most pods of a ReplicaSet. All numbers from 1 on are equally frequent.
 pub const REPLICAS_MAX: u64 = 80;
 /// The default number of stored pods per node.
 pub const PODS_PER_NODE: u64 = 30;
 /// The limit of that default: 300 MB, which leaves room for history in a quota of 2 GiB.
 pub const PODS_DEFAULT_MAX: u64 = 20_000;
-/// One pod is replaced per second for this many nodes: 20 at 5 000 nodes.
-pub const NODES_PER_POD_CHURN: f64 = 250.0;
-/// The updates of a new pod, one second apart: binding and status.
-pub const UPDATES_PER_POD: u64 = 4;
-/// The pods of a namespace, which is what one list returns.
-pub const PODS_PER_NAMESPACE: u64 = 1_000;
-/// The Event objects per replaced pod.
-pub const EVENTS_PER_POD: f64 = 4.0;
-/// The size of an Event object.
-pub const EVENT_BYTES: usize = 600;
-/// The apiserver's `--event-ttl`.
-pub const EVENT_TTL: Duration = Duration::from_secs(3_600);
 /// The default limit of the events that are stored in advance. It allows for 5 000 nodes.
 pub const EVENTS_DEFAULT_MAX: u64 = 300_000;
 /// The default number of events that are stored before a search.
@@ -42,20 +21,10 @@ pub const EVENTS_IN_SEARCH: u64 = 10_000;
 pub const EVENT_LEASE_KEYS_MAX: u64 = 1_000;
 /// The apiserver's `--lease-reuse-duration-seconds`, which it adds to the TTL.
 pub const EVENT_LEASE_REUSE: Duration = Duration::from_secs(60);
-/// The resources that an apiserver watches, each on its own connection.
-pub const WATCHES_PER_APISERVER: usize = 70;
-/// The time between two lists of one apiserver.
-pub const LIST_INTERVAL: Duration = Duration::from_secs(5);
 /// The page size of client-go and kubectl.
 pub const LIST_PAGE_KEYS: i64 = 500;
-/// The shortest time between two checks of a cache against a full list.
-pub const FULL_LIST_INTERVAL: Duration = Duration::from_secs(300);
 /// The page size of the full list against which an apiserver checks its cache.
 pub const FULL_LIST_PAGE_KEYS: i64 = 10_000;
-/// The apiserver's `--etcd-count-metric-poll-period`.
-pub const COUNT_INTERVAL: Duration = Duration::from_secs(60);
-/// The period of the readiness probe that kubeadm gives an apiserver.
-pub const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two renewals of an apiserver's record in `masterleases`, which holds its
 /// address.
 pub const RECORD_INTERVAL: Duration = Duration::from_secs(10);

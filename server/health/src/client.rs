@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message;
-use ringbolt_client::{Connection, Endpoint, Status, refuses_http2, tls_error};
+use ringbolt_client::{Connection, Endpoint, Status, log_in, refuses_http2, tls_error};
 use ringbolt_connect::flags::{COMMAND_TIMEOUT_DEFAULT, Login, Settings};
 use ringbolt_io::error_text;
-use ringbolt_proto::etcdserverpb::{
-    AuthenticateRequest, AuthenticateResponse, StatusRequest, StatusResponse,
-};
+use ringbolt_proto::etcdserverpb::{StatusRequest, StatusResponse};
 use ringbolt_proto::method::Name;
 
 use super::call::{Call, OnMessage};
@@ -90,16 +88,11 @@ impl Client {
     /// Gets a token for the later calls. A member without authentication needs none.
     pub(crate) fn log_in(&mut self, login: &Login) -> io::Result<()> {
         self.token.clear();
-        let is_disabled = |it: &Status| it.message.ends_with("authentication is not enabled");
-        self.token = match login.clone() {
+        self.token = match login {
             Login::Nothing => String::new(),
-            Login::Token(token) => token,
+            Login::Token(token) => token.clone(),
             Login::Password { name, password } => {
-                match self.unary(Name::Authenticate, &AuthenticateRequest { name, password }) {
-                    Ok(AuthenticateResponse { token, .. }) => token,
-                    Err(error) if Status::of(&error).is_some_and(is_disabled) => String::new(),
-                    Err(error) => return Err(error),
-                }
+                log_in(name, password, |it| self.unary(Name::Authenticate, it))?.unwrap_or_default()
             }
         };
         Ok(())

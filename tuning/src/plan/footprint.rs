@@ -4,9 +4,10 @@
 //! after it, with one. The constants mirror the engine's; the suite `tuning` compares the result
 //! with a running server.
 
+use ringbolt_client::kubernetes::WATCHES_PER_APISERVER;
 use serde::Serialize;
 
-use super::traffic::{Cluster, KEY_BYTES, Resource, WATCHES_PER_APISERVER};
+use super::traffic::{Cluster, KEY_BYTES, Resource};
 use crate::sizing::MIB;
 use crate::text::whole;
 
@@ -112,7 +113,7 @@ pub fn expect(cluster: &Cluster, write_latency_us: u64) -> Footprint {
     let replayed_per_s = sum(&|it| it.patched_per_s() * it.mean(|bytes| bytes));
     let wal = whole(due as f64 / (1.0 + replayed_per_s / PATCH_REPLAY_DIVISOR / wal_per_s));
 
-    let clients = cluster.apiservers * (WATCHES_PER_APISERVER * WATCH_BYTES + LIST_BYTES);
+    let clients = cluster.apiservers * (WATCHES_PER_APISERVER as u64 * WATCH_BYTES + LIST_BYTES);
     // Each value is sent once as the new version, and once more as `prev_kv`.
     let watched = |it: &Resource| 2.0 * it.puts_per_s * it.mean(|bytes| bytes + KEY_BYTES);
     let watched_per_s = sum(&|resource| if resource.has_ttl { 0.0 } else { watched(resource) });

@@ -3,31 +3,15 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use ringbolt_client::kubernetes::{
+    COUNT_INTERVAL, EVENT_BYTES, EVENT_TTL, EVENTS_PER_POD, FULL_LIST_INTERVAL, HEALTH_INTERVAL,
+    LIST_INTERVAL, NODE_BYTES, NODE_INTERVAL_S, NODE_LEASE_BYTES, NODE_LEASE_INTERVAL_S,
+    NODES_PER_POD_CHURN, POD_BYTES, PODS_PER_NAMESPACE, UPDATES_PER_POD, WATCHES_PER_APISERVER,
+};
 use serde::Serialize;
 
 /// The typical length of a key below `/registry`.
 pub const KEY_BYTES: u64 = 70;
-/// The resources that an apiserver watches, each on its own connection.
-pub const WATCHES_PER_APISERVER: u64 = 70;
-const NODE_LEASE_BYTES: u64 = 500;
-const NODE_LEASE_INTERVAL_S: f64 = 10.0;
-const NODE_BYTES: u64 = 6_000;
-const NODE_INTERVAL_S: f64 = 300.0;
-/// Uniformly distributed.
-const POD_BYTES: RangeInclusive<u64> = 10_000..=20_000;
-/// One pod is replaced per second for this many nodes.
-const NODES_PER_POD_CHURN: f64 = 250.0;
-const UPDATES_PER_POD: f64 = 4.0;
-const EVENTS_PER_POD: f64 = 4.0;
-const EVENT_BYTES: u64 = 600;
-const EVENT_TTL_S: f64 = 3_600.0;
-/// Each apiserver lists a namespace, and more rarely all pods.
-const PODS_PER_NAMESPACE: u64 = 1_000;
-const LIST_INTERVAL_S: f64 = 5.0;
-const FULL_LIST_INTERVAL_S: f64 = 300.0;
-/// Each apiserver checks the store's health, and reads the revision of every watched resource.
-const HEALTH_INTERVAL_S: f64 = 1.0;
-const REVISION_INTERVAL_S: f64 = 60.0;
 /// The patch sizes of pods and node leases were measured on a real control plane, and those of
 /// nodes are estimates. Pods come in ReplicaSets of 1 to 80.
 const POD_PATCHES: Patches =
@@ -64,7 +48,7 @@ pub struct Patches {
 /// One kind of object in the steady state, in which every put displaces one version.
 pub struct Resource {
     pub name: &'static str,
-    pub value_bytes: RangeInclusive<u64>,
+    pub value_bytes: RangeInclusive<usize>,
     /// `None` if the values are whole.
     pub patches: Option<Patches>,
     pub stored: f64,
@@ -90,16 +74,17 @@ impl Cluster {
         }
     }
 
-    /// The pods that all apiservers list per second.
+    /// The pods that all apiservers list per second. Each lists a namespace, and more rarely all
+    /// pods.
     pub fn listed_pods_per_s(&self) -> f64 {
-        let namespace = self.pods.min(PODS_PER_NAMESPACE) as f64 / LIST_INTERVAL_S;
-        (namespace + self.pods as f64 / FULL_LIST_INTERVAL_S) * self.apiservers as f64
+        let namespace = self.pods.min(PODS_PER_NAMESPACE) as f64 / LIST_INTERVAL.as_secs_f64();
+        (namespace + self.pods as f64 / FULL_LIST_INTERVAL.as_secs_f64()) * self.apiservers as f64
     }
 
     /// The periodic small reads per second of all apiservers: revision queries and health checks.
     pub fn small_gets_per_s(&self) -> f64 {
-        let revisions = WATCHES_PER_APISERVER as f64 / REVISION_INTERVAL_S;
-        (revisions + 1.0 / HEALTH_INTERVAL_S) * self.apiservers as f64
+        let revisions = WATCHES_PER_APISERVER as f64 / COUNT_INTERVAL.as_secs_f64();
+        (revisions + 1.0 / HEALTH_INTERVAL.as_secs_f64()) * self.apiservers as f64
     }
 
     /// Pods, nodes, node leases and events, in that order.
@@ -121,7 +106,7 @@ impl Cluster {
                 value_bytes: POD_BYTES,
                 patches: shared(POD_PATCHES),
                 stored: self.pods as f64,
-                puts_per_s: self.pod_churn * (1.0 + UPDATES_PER_POD),
+                puts_per_s: self.pod_churn * (1 + UPDATES_PER_POD) as f64,
                 deletes_per_s: self.pod_churn,
                 has_ttl: false,
             },
@@ -133,7 +118,7 @@ impl Cluster {
                 // A put stores an event whole. The background pass that turns it into a patch
                 // halves it, but only after the peak.
                 patches: None,
-                stored: events_per_s * EVENT_TTL_S,
+                stored: events_per_s * EVENT_TTL.as_secs_f64(),
                 puts_per_s: events_per_s,
                 deletes_per_s: events_per_s,
                 has_ttl: true,
@@ -146,7 +131,7 @@ impl Resource {
     /// The mean of `cost` over the sizes of the values.
     pub fn mean(&self, cost: impl Fn(u64) -> u64) -> f64 {
         let sizes = self.value_bytes.clone();
-        sizes.clone().map(cost).sum::<u64>() as f64 / sizes.count() as f64
+        sizes.clone().map(|bytes| cost(bytes as u64)).sum::<u64>() as f64 / sizes.count() as f64
     }
 
     /// The puts per second that the WAL has as patches. Each deleted key was created whole.

@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use prost::Message;
 use ringbolt_client::method::AUTHENTICATE;
-use ringbolt_client::{Code, Connection, PREFIX_BYTES, Response, Status, header_block};
+use ringbolt_client::{Code, Connection, PREFIX_BYTES, Response, Status, header_block, log_in};
 use ringbolt_io::error_text;
-use ringbolt_proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
 
 use super::connect::{connect, explain, parse_endpoint};
 use super::limits::{POLL_INTERVAL, RESPONSE_BYTES_MAX, RETRY_INTERVAL_MAX};
@@ -17,7 +16,6 @@ use crate::limits::FRAME_BYTES_MAX;
 use crate::log;
 use crate::net::tls::Tls;
 
-const AUTH_NOT_ENABLED: &str = "etcdserver: authentication is not enabled";
 const AUTH_OLD_REVISION: &str = "etcdserver: revision of auth store is old";
 /// The statuses that a retry does not change.
 const PERMANENT: [Code; 4] =
@@ -31,11 +29,6 @@ pub struct Client<'a> {
     endpoints: Vec<Url>,
     /// `None` before authentication; empty if none is needed.
     token: Option<String>,
-}
-
-enum Failure {
-    Transient(String),
-    Permanent(String),
 }
 
 impl<'a> Client<'a> {
@@ -62,21 +55,21 @@ impl<'a> Client<'a> {
     ) -> Result<R, String> {
         let mut pause = POLL_INTERVAL;
         loop {
-            let outcome = self.authenticate().and_then(|()| self.attempt(path, request));
-            let endpoint = self.endpoints[0].to_string();
-            match outcome {
+            let error = match self.authenticate().and_then(|()| self.attempt(path, request)) {
                 Ok(response) => return Ok(response),
-                Err(Failure::Permanent(error)) => {
-                    return Err(format!(
-                        "{endpoint}: {error}; check --discovery-endpoints, --discovery-user and \
-                         --discovery-password"
-                    ));
-                }
-                Err(Failure::Transient(error)) => {
-                    let fields = vec![("endpoint", endpoint.into()), ("error", error.into())];
-                    log::warn("retry connecting to discovery service", fields);
-                }
+                Err(error) => error,
+            };
+            let endpoint = self.endpoints[0].to_string();
+            let text =
+                Status::of(&error).map_or_else(|| error_text(&error), |it| it.message.clone());
+            if is_permanent(&error) {
+                return Err(format!(
+                    "{endpoint}: {text}; check --discovery-endpoints, --discovery-user and \
+                     --discovery-password"
+                ));
             }
+            let fields = vec![("endpoint", endpoint.into()), ("error", text.into())];
+            log::warn("retry connecting to discovery service", fields);
             // The token may have expired.
             self.token = None;
             self.endpoints.rotate_left(1);
@@ -85,43 +78,33 @@ impl<'a> Client<'a> {
         }
     }
 
-    fn authenticate(&mut self) -> Result<(), Failure> {
+    fn authenticate(&mut self) -> io::Result<()> {
         let DiscoveryService { user, password, .. } = self.service;
         if self.token.is_some() || user.is_empty() {
             return Ok(());
         }
         let combined = user.split_once(':').filter(|_| password.is_empty());
         let (name, password) = combined.unwrap_or((user, password));
-        let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-        self.token = Some(match self.attempt(AUTHENTICATE, &request) {
-            Ok(AuthenticateResponse { token, .. }) => token,
-            Err(Failure::Permanent(error)) if error == AUTH_NOT_ENABLED => String::new(),
-            Err(failure) => return Err(failure),
-        });
+        let token = log_in(name, password, |request| self.attempt(AUTHENTICATE, request))?;
+        self.token = Some(token.unwrap_or_default());
         Ok(())
     }
 
-    fn attempt<R: Message + Default>(
-        &self,
-        path: &str,
-        request: &impl Message,
-    ) -> Result<R, Failure> {
+    fn attempt<R: Message + Default>(&self, path: &str, request: &impl Message) -> io::Result<R> {
         let token = self.token.as_deref().unwrap_or_default();
-        let is_permanent =
-            |it: &Status| PERMANENT.contains(&it.code) && it.message != AUTH_OLD_REVISION;
         let (endpoint, request) = (&self.endpoints[0], request.encode_to_vec());
         let timeout = Some(self.service.request_timeout).filter(|timeout| !timeout.is_zero());
-        let response = connect(endpoint, self.tls, self.service.dial_timeout, timeout)
-            .and_then(|it| exchange(it, path, token, &request, timeout).map_err(explain));
-        match response {
-            Ok(Ok(bytes)) => R::decode(&bytes[..]).map_err(|it| Failure::Permanent(it.to_string())),
-            Ok(Err(status)) if is_permanent(&status) => Err(Failure::Permanent(status.message)),
-            Ok(Err(status)) => Err(Failure::Transient(status.message)),
-            Err(error) if error.kind() == ErrorKind::InvalidInput => {
-                Err(Failure::Permanent(error_text(&error)))
-            }
-            Err(error) => Err(Failure::Transient(error_text(&error))),
-        }
+        let connection = connect(endpoint, self.tls, self.service.dial_timeout, timeout)?;
+        let response = exchange(connection, path, token, &request, timeout).map_err(explain)?;
+        let bytes = response.map_err(io::Error::other)?;
+        R::decode(&bytes[..]).map_err(|error| io::Error::new(ErrorKind::InvalidInput, error))
+    }
+}
+
+fn is_permanent(error: &io::Error) -> bool {
+    match Status::of(error) {
+        Some(status) => PERMANENT.contains(&status.code) && status.message != AUTH_OLD_REVISION,
+        None => error.kind() == ErrorKind::InvalidInput,
     }
 }
 
