@@ -3,12 +3,12 @@
 use std::io;
 
 use bytes::Bytes;
-use prost::Message;
 use ringbolt_proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
-    WatchRequest, compare, request_op, watch_request,
+    compare, request_op,
 };
 
+use super::watch::create_request;
 use crate::client::{Connection, header_block};
 
 /// The prefix of the keys of all workloads.
@@ -18,9 +18,8 @@ pub const PREFIX_END: &str = "/ringbolt-bench0";
 
 /// Queues a new watch stream with one watcher.
 pub fn request_watch(connection: &mut Connection, create: WatchCreateRequest) {
-    let request_union = Some(watch_request::RequestUnion::CreateRequest(create));
     let stream = connection.open_stream(&header_block("/etcdserverpb.Watch/Watch"));
-    connection.send_message(stream, &WatchRequest { request_union }.encode_to_vec());
+    connection.send_message(stream, &create_request(create));
 }
 
 /// Returns the store's revision, from a linearizable read.

@@ -15,6 +15,7 @@ mod recorder;
 mod scheduling;
 mod stages;
 mod usage;
+pub mod watch;
 
 pub use bracket::Bracket;
 pub use estimate::Estimate;

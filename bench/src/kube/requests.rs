@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use ringbolt_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
-    WatchCreateRequest, WatchRequest, compare, request_op, response_op, watch_request,
+    WatchCreateRequest, compare, request_op, response_op,
 };
 
 use super::apiservers::EVENTS;
@@ -98,17 +98,16 @@ impl Registry {
 
     /// Returns the watch of the resource with this index. Those after [`Resource::WATCHED`] have
     /// objects only in a recording.
-    pub fn watch(&self, index: usize, start_revision: i64) -> WatchRequest {
+    pub fn watch(&self, index: usize, start_revision: i64) -> WatchCreateRequest {
         let (key, range_end) = self.range(&watched_directory(index));
-        let create = WatchCreateRequest {
+        WatchCreateRequest {
             key,
             range_end,
             start_revision,
             prev_kv: self.release == Release::V1_37,
             progress_notify: true,
             ..WatchCreateRequest::default()
-        };
-        WatchRequest { request_union: Some(watch_request::RequestUnion::CreateRequest(create)) }
+        }
     }
 
     /// Returns the request for the first page of the `number`th list of pods.

@@ -9,15 +9,14 @@ use ringbolt_proto::etcdserverpb::{
 };
 use ringbolt_proto::mvccpb::Event;
 
-use super::apiservers::{Apiservers, Tag, decode};
+use super::apiservers::{Apiservers, Tag};
 use super::model::{Release, WATCHES_PER_APISERVER};
 use super::objects::Resource;
 use super::requests::Registry;
 use super::traffic::{Finished, WATCH_LAG};
 use super::watcher::{Finding, Watcher};
 use crate::client::{Code, Status, method};
-use crate::driver::{Recorder, Reply, Stream, check_interrupt};
-use crate::limits::POLL_TIME_MAX;
+use crate::driver::{Recorder, Reply, Stream, watch};
 
 /// The watchers of the resources that are written.
 pub struct Watches {
@@ -49,24 +48,11 @@ impl Watches {
         for connection in 0..unconfirmed {
             let stream = pool.open_stream(connection, method::WATCH, Tag::Watch);
             let request = registry.watch(connection / count, revision.saturating_add(1));
-            pool.send(stream, &request.encode_to_vec());
+            pool.send(stream, &watch::create_request(request));
             streams.push(stream);
         }
-        let (begin, mut replies) = (Instant::now(), Vec::new());
         while unconfirmed > 0 {
-            check_interrupt()?;
-            if begin.elapsed() > timeout {
-                return Err(io::Error::other(format!(
-                    "{unconfirmed} watches were not confirmed within {timeout:?}; check the \
-                     server, or raise --timeout"
-                )));
-            }
-            pool.poll(Instant::now() + POLL_TIME_MAX, &mut replies)?;
-            for reply in replies.drain(..) {
-                let refused = |status| io::Error::other(format!("a watch was refused: {status}"));
-                let is_created = response(reply).map_err(refused)?.created;
-                unconfirmed = unconfirmed.saturating_sub(is_created.into());
-            }
+            unconfirmed = unconfirmed.saturating_sub(watch::await_created(pool, timeout)?);
         }
         let written =
             if registry.is_recorded { WATCHES_PER_APISERVER } else { Resource::WATCHED.len() };
@@ -122,7 +108,7 @@ impl Watches {
     pub fn receive(&mut self, reply: Reply<Tag>, recorder: &mut Recorder) {
         let (watcher, now) = (self.watchers.get_mut(reply.connection), reply.received);
         let reached = &mut self.reached[reply.connection];
-        let response = response(reply);
+        let response = watch::response(reply.result);
         *reached = response.as_ref().map_or(0, revision_reached).max(*reached);
         match (response, watcher) {
             (Ok(response), Some(watcher)) => {
@@ -192,15 +178,4 @@ fn revision_reached(response: &WatchResponse) -> i64 {
 fn is_same_write(one: &Event, next: &Event) -> bool {
     let pair = one.kv.as_ref().zip(next.kv.as_ref());
     pair.is_some_and(|(one, next)| one.mod_revision == next.mod_revision && one.key != next.key)
-}
-
-/// Decodes a message of a watch. A cancellation is an error.
-fn response(reply: Reply<Tag>) -> Result<WatchResponse, Status> {
-    let response: WatchResponse = decode(reply.result)?;
-    let cause = match response.compact_revision {
-        0 if !response.canceled => return Ok(response),
-        0 => response.cancel_reason,
-        revision => format!("it is behind the compaction to revision {revision}"),
-    };
-    Err(Status::new(Code::Aborted, format!("the server canceled the watch: {cause}")))
 }

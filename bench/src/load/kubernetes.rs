@@ -1,5 +1,8 @@
 //! Runs a load with what kube-apiserver adds to its writes: watchers with `prev_kv` on the prefix,
 //! and periodic compactions.
+//!
+//! Unlike those of the `watch` workload, these watchers have a thread of their own and only scan
+//! their events, so that they take little time from the load whose latency is measured.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};

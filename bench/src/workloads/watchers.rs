@@ -3,18 +3,16 @@
 use std::io;
 use std::time::Instant;
 
-use bytes::Bytes;
 use hashbrown::HashMap;
 use prost::Message;
-use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
-use ringbolt_proto::etcdserverpb::{PutResponse, WatchCreateRequest, WatchRequest, WatchResponse};
+use ringbolt_proto::etcdserverpb::{PutResponse, WatchCreateRequest};
 
 use super::Setup;
 use super::data::Data;
 use crate::client::{Code, Status, method};
 use crate::driver::pacing::{Requests, Tag, record};
-use crate::driver::{Pool, Recorder, Reply, check_interrupt, progress};
-use crate::limits::{POLL_TIME_MAX, WATCH_CREATES_MAX, WATCH_PUTS_AHEAD_MAX, WATCHERS_MAX};
+use crate::driver::{Pool, Recorder, Reply, progress, watch};
+use crate::limits::{WATCH_CREATES_MAX, WATCH_PUTS_AHEAD_MAX, WATCHERS_MAX};
 use crate::report::model::{Better, Figure};
 
 const EVENT: usize = 0;
@@ -70,31 +68,19 @@ impl Watchers {
         let streams: Vec<_> = (0..layout.streams as usize).map(open).collect();
         let wanted = streams.iter().flat_map(|stream| (0..layout.per_stream).map(move |_| *stream));
         let mut wanted = wanted.zip(layout.keys.iter().cycle());
-        let (mut audience, mut replies, mut pending) = (HashMap::new(), Vec::new(), 0);
-        let (bar, mut last_reply) = (progress::bar("creating watchers", count), begin);
+        let (mut audience, mut pending) = (HashMap::new(), 0);
+        let bar = progress::bar("creating watchers", count);
         while bar.position() < count {
-            check_interrupt()?;
             for (stream, number) in wanted.by_ref().take(WATCH_CREATES_MAX - pending) {
                 let (key, prev_kv) = (data.key(*number), layout.prev_kv);
                 let create = WatchCreateRequest { key, prev_kv, ..WatchCreateRequest::default() };
-                let request_union = Some(RequestUnion::CreateRequest(create));
-                pool.send(stream, &WatchRequest { request_union }.encode_to_vec());
+                pool.send(stream, &watch::create_request(create));
                 *audience.entry(*number).or_default() += 1;
                 pending += 1;
             }
-            pool.poll(Instant::now() + POLL_TIME_MAX, &mut replies)?;
-            for reply in replies.drain(..) {
-                let response = decode(reply.result);
-                let refused = |status| io::Error::other(format!("a watcher was refused: {status}"));
-                if response.map_err(refused)?.created {
-                    (pending, last_reply) = (pending.saturating_sub(1), reply.received);
-                    bar.inc(1);
-                }
-            }
-            if last_reply.elapsed() > target.timeout {
-                let text = format!("the server has confirmed no watcher for {:?}", target.timeout);
-                return Err(io::Error::other(text));
-            }
+            let created = watch::await_created(pool, target.timeout)?;
+            pending = pending.saturating_sub(created);
+            bar.inc(created as u64);
         }
         let us = begin.elapsed().as_secs_f64() * 1e6;
         run.figures.push(Figure::new("time to create the watchers", "µs", us, Better::Lower));
@@ -107,7 +93,7 @@ impl Watchers {
     }
 
     fn take_events(&mut self, stream: usize, reply: Reply<Tag>, recorder: &mut Recorder) {
-        let response = match decode(reply.result) {
+        let response = match watch::response(reply.result) {
             Ok(response) => response,
             Err(status) => {
                 recorder.failure(EVENT, &status);
@@ -128,16 +114,6 @@ impl Watchers {
                 recorder.success(EVENT, due, reply.received);
             }
         }
-    }
-}
-
-/// Treats the cancellation of a watcher as an error.
-fn decode(result: Result<Bytes, Status>) -> Result<WatchResponse, Status> {
-    match WatchResponse::decode(result?) {
-        Ok(response) if response.canceled => {
-            Err(Status::new(Code::Aborted, format!("cancelled: {}", response.cancel_reason)))
-        }
-        response => response.map_err(|error| Status::new(Code::Internal, error.to_string())),
     }
 }
 

@@ -5,15 +5,13 @@ use std::time::{Duration, Instant};
 
 use indicatif::ProgressBar;
 use prost::Message;
-use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
-use ringbolt_proto::etcdserverpb::{
-    RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-};
+use ringbolt_proto::etcdserverpb::{RangeResponse, WatchCreateRequest, WatchResponse};
 use ringbolt_proto::mvccpb::event::EventType;
 
 use super::encoder::Encoder;
 use super::source::Source;
 use crate::client::method;
+use crate::driver::watch::create_request;
 use crate::driver::{Pool, check_interrupt, float, progress};
 use crate::kube::apiservers::decode;
 use crate::limits::{
@@ -102,8 +100,7 @@ impl Watch {
         let stream = pool.open_stream(0, method::WATCH, Tag::Watch);
         let (key, range_end) = (source.key.clone(), source.range_end.clone());
         let create = WatchCreateRequest { key, range_end, ..self.resume() };
-        let request_union = Some(RequestUnion::CreateRequest(create));
-        pool.send(stream, &WatchRequest { request_union }.encode_to_vec());
+        pool.send(stream, &create_request(create));
         let (mut replies, mut checked, mut busy) = (Vec::new(), Instant::now(), Duration::ZERO);
         // The events of an outage shortly before the end need time to arrive.
         let grace = (self.regained.0 > 0).then(|| self.regained.1 + RECORD_CHECK_INTERVAL);
