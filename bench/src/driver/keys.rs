@@ -153,8 +153,7 @@ pub fn delete_prefix(target: &Target, prefix: &str) -> io::Result<()> {
 /// kube-apiserver sends.
 fn delete_each(target: &Target, page: &RangeResponse) -> io::Result<()> {
     let deletes = page.kvs.iter().map(|kv| {
-        let key = String::from_utf8_lossy(&kv.key).into_owned();
-        let mut txn = compare_and_put(key, kv.mod_revision, &Bytes::new());
+        let mut txn = compare_and_put(kv.key.clone(), kv.mod_revision, &Bytes::new());
         let delete = DeleteRangeRequest { key: kv.key.clone(), ..Default::default() };
         let request = Some(request_op::Request::RequestDeleteRange(delete));
         txn.success = vec![RequestOp { request }];

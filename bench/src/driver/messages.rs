@@ -9,7 +9,7 @@ use ringbolt_proto::etcdserverpb::{
 };
 
 use super::watch::create_request;
-use crate::client::{Connection, header_block};
+use crate::client::{Connection, header_block, method};
 
 /// The prefix of the keys of all workloads.
 pub const PREFIX: &str = "/ringbolt-bench/";
@@ -18,32 +18,33 @@ pub const PREFIX_END: &str = "/ringbolt-bench0";
 
 /// Queues a new watch stream with one watcher.
 pub fn request_watch(connection: &mut Connection, create: WatchCreateRequest) {
-    let stream = connection.open_stream(&header_block("/etcdserverpb.Watch/Watch"));
+    let stream = connection.open_stream(&header_block(method::WATCH));
     connection.send_message(stream, &create_request(create));
 }
 
 /// Returns the store's revision, from a linearizable read.
 pub fn current_revision(connection: &mut Connection) -> io::Result<i64> {
     let read = RangeRequest { key: "revision".into(), ..RangeRequest::default() };
-    let response: RangeResponse = connection.request("/etcdserverpb.KV/Range", &read)?;
+    let response: RangeResponse = connection.request(method::RANGE, &read)?;
     Ok(response.header.map_or(0, |header| header.revision))
 }
 
 /// Builds a put request without options.
-pub fn put(key: String, value: &Bytes) -> PutRequest {
-    PutRequest { key: Bytes::from(key), value: value.clone(), ..PutRequest::default() }
+pub fn put(key: impl Into<Bytes>, value: &Bytes) -> PutRequest {
+    PutRequest { key: key.into(), value: value.clone(), ..PutRequest::default() }
 }
 
 /// Builds a transaction that puts if the key's mod revision equals `revision`, and gets otherwise.
-pub fn compare_and_put(key: String, revision: i64, value: &Bytes) -> TxnRequest {
+pub fn compare_and_put(key: impl Into<Bytes>, revision: i64, value: &Bytes) -> TxnRequest {
+    let key: Bytes = key.into();
     let compare = Compare {
         result: compare::CompareResult::Equal.into(),
         target: compare::CompareTarget::Mod.into(),
-        key: Bytes::from(key.clone()),
+        key: key.clone(),
         target_union: Some(compare::TargetUnion::ModRevision(revision)),
         ..Compare::default()
     };
-    let range = RangeRequest { key: Bytes::from(key.clone()), ..RangeRequest::default() };
+    let range = RangeRequest { key: key.clone(), ..RangeRequest::default() };
     let op = |request| vec![RequestOp { request: Some(request) }];
     TxnRequest {
         compare: vec![compare],

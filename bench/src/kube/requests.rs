@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use ringbolt_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
-    WatchCreateRequest, compare, request_op, response_op,
+    DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest, TxnResponse, WatchCreateRequest,
+    request_op, response_op,
 };
 
 use super::apiservers::EVENTS;
@@ -12,6 +12,7 @@ use super::model::{
     PODS_PER_NAMESPACE, Release, replica_set,
 };
 use super::objects::{Object, Outcome, Resource, Verb};
+use crate::driver::messages::compare_and_put;
 use crate::values::{self, Kind};
 
 /// An odd factor that gives consecutive ids distinct names in no order.
@@ -185,29 +186,18 @@ pub fn directory(resource: Resource) -> &'static str {
 /// Builds a write that compares the key's mod revision with `revision`. A delete uses only the key
 /// of `put`.
 pub fn transaction(verb: Verb, put: PutRequest, revision: i64) -> TxnRequest {
-    let key = put.key.clone();
-    let compare = Compare {
-        result: compare::CompareResult::Equal.into(),
-        target: compare::CompareTarget::Mod.into(),
-        key: key.clone(),
-        target_union: Some(compare::TargetUnion::ModRevision(revision)),
-        ..Compare::default()
-    };
-    let only = |request| vec![RequestOp { request: Some(request) }];
-    let success = only(match verb {
+    let mut txn = compare_and_put(put.key.clone(), revision, &put.value);
+    txn.success[0].request = Some(match verb {
         Verb::Create | Verb::Update => request_op::Request::RequestPut(put),
         Verb::Delete => request_op::Request::RequestDeleteRange(DeleteRangeRequest {
             key: put.key,
             ..DeleteRangeRequest::default()
         }),
     });
-    let failure = match verb {
-        Verb::Create => Vec::new(),
-        Verb::Update | Verb::Delete => {
-            only(request_op::Request::RequestRange(RangeRequest { key, ..RangeRequest::default() }))
-        }
-    };
-    TxnRequest { compare: vec![compare], success, failure }
+    if verb == Verb::Create {
+        txn.failure.clear();
+    }
+    txn
 }
 
 /// Reads the response to a [`transaction`].

@@ -5,7 +5,7 @@ use std::io;
 use prost::Message;
 use ringbolt_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
 
-use crate::client::Endpoint;
+use crate::client::{Endpoint, method};
 use crate::driver::Pool;
 use crate::driver::messages::put;
 use crate::limits::{BULK_KEYS_PER_TXN, CALL_BYTES_IN_FLIGHT, CALLS_IN_FLIGHT};
@@ -35,7 +35,7 @@ pub fn pipeline(
 
 /// Writes the keys of the get workload, so that gets find them even if no put measure ran first.
 pub fn preload(server: &Server) -> io::Result<()> {
-    pipeline(&server.unix(), "/etcdserverpb.KV/Put", KEYS, 2 * VALUE_BYTES, |number| {
+    pipeline(&server.unix(), method::PUT, KEYS, 2 * VALUE_BYTES, |number| {
         put(key(number), &random(VALUE_BYTES)).encode_to_vec()
     })
 }
@@ -49,7 +49,7 @@ pub fn numbered_key(prefix: &str, number: impl std::fmt::Display) -> String {
 /// Writes `keys` keys under `prefix`, batched into transactions.
 pub fn fill(server: &Server, prefix: &str, keys: usize) -> io::Result<()> {
     let txns = u64::try_from(keys.div_ceil(BULK_KEYS_PER_TXN)).expect("few transactions");
-    pipeline(&server.tcp(), "/etcdserverpb.KV/Txn", txns, TXN_BYTES, |number| {
+    pipeline(&server.tcp(), method::TXN, txns, TXN_BYTES, |number| {
         let from = usize::try_from(number).expect("fewer than keys") * BULK_KEYS_PER_TXN;
         let success = (from..(from + BULK_KEYS_PER_TXN).min(keys))
             .map(|number| put(numbered_key(prefix, number), &random(VALUE_BYTES)))

@@ -13,7 +13,7 @@ use prost::Message;
 use ringbolt_proto::etcdserverpb::{CompactionRequest, WatchCreateRequest};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::client::{Connection, Endpoint, header_block};
+use crate::client::{Connection, Endpoint, header_block, method};
 use crate::driver::float;
 use crate::driver::messages::{PREFIX, PREFIX_END, current_revision, request_watch};
 use crate::limits::{FANOUT_READ_BYTES, RESPONSE_S_MAX, WATCHERS_POLL_INTERVAL};
@@ -237,7 +237,7 @@ fn compact_periodically(
     interval: Duration,
     stopped: &Receiver<()>,
 ) -> io::Result<Compactions> {
-    let headers = header_block("/etcdserverpb.KV/Compact");
+    let headers = header_block(method::COMPACT);
     let (begin, mut compactions) = (Instant::now(), Compactions::default());
     let (mut due, mut compacted) = (Duration::ZERO, 0);
     loop {

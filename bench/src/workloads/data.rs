@@ -136,8 +136,7 @@ impl Data {
 /// Creates keys before a measurement, in the only way that kine takes too.
 pub fn store(target: &Target, puts: impl Iterator<Item = PutRequest>) -> io::Result<()> {
     let creates = puts.map(|put| {
-        let key = String::from_utf8_lossy(&put.key).into_owned();
-        let mut create = compare_and_put(key, 0, &put.value);
+        let mut create = compare_and_put(put.key, 0, &put.value);
         create.failure.clear();
         create.encode_to_vec()
     });
