@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
 
-use procfs::{Current, Meminfo};
 use ringbolt_proto::etcdserverpb::{CompactionRequest, CompactionResponse, StatusResponse};
 
 use super::cluster::Cluster;
@@ -273,7 +272,10 @@ pub fn judge(Trial { run, overload, .. }: &Trial, nodes: u64, limit: Duration) -
     Step { offered: nodes, unit: UNIT.to_owned(), per_second, p50_us, p99_us, missed }
 }
 
-/// Returns the bytes of memory that this machine can still provide.
+/// Returns the bytes of memory that this machine can still provide. procfs would refuse the shorter
+/// `/proc/meminfo` of a sandbox, and a search would then have no memory limit.
 pub fn available_memory() -> Option<u64> {
-    Meminfo::current().ok()?.mem_available
+    let text = std::fs::read_to_string("/proc/meminfo").ok()?;
+    let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
+    line.split_whitespace().next()?.parse::<u64>().ok()?.checked_mul(1024)
 }
