@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # What the suites with several members share. Sourced after lib.sh and `peers etcd`.
-# Member N (1 to 4) is named mN, lives in $WORK/mN and takes two ports above $CLIENT_PORT.
+# Member N is named mN, lives in $WORK/mN and takes two ports above $CLIENT_PORT.
 
 PATIENCE=${PATIENCE:-60} # seconds; it detects hangs, not slowness
 PIDS=()
 FLAGS=() # for every member; {n} stands for its number
 CLIENT_SCHEME=http # with https, etcdctl takes its files from ETCDCTL_CACERT, _CERT and _KEY
 PEERS_OVER=tcp     # or unix, or tls
+PEER_HOST=127.0.0.1 # in the advertised peer URLs; {n} stands for the member's number
 BIN=$(realpath "$BIN")
 
 show_logs_and_clean_up() {
@@ -27,8 +28,8 @@ peer_port() { echo $((CLIENT_PORT + 2 * $1 + 1)); }
 peer_url() {
     case $PEERS_OVER in
         unix) echo "unix://peer:$1" ;; # etcd takes a socket's path only as host:port, relative to its directory
-        tls) echo "https://127.0.0.1:$(peer_port "$1")" ;;
-        *) echo "http://127.0.0.1:$(peer_port "$1")" ;;
+        tls) echo "https://${PEER_HOST//'{n}'/$1}:$(peer_port "$1")" ;;
+        *) echo "http://${PEER_HOST//'{n}'/$1}:$(peer_port "$1")" ;;
     esac
 }
 
@@ -59,7 +60,7 @@ launch() { # launch N [flags]
     shift
     spawn "$n" "$BIN" --name="m$n" --data-dir="$WORK/m$n/data" \
         --listen-client-urls="$(client_url "$n")" --advertise-client-urls="$(client_url "$n")" \
-        --listen-peer-urls="$(peer_url "$n")" --initial-advertise-peer-urls="$(peer_url "$n")" \
+        --listen-peer-urls="$(PEER_HOST=127.0.0.1 peer_url "$n")" --initial-advertise-peer-urls="$(peer_url "$n")" \
         "${FLAGS[@]//'{n}'/$n}" "$@"
 }
 

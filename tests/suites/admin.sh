@@ -8,20 +8,18 @@ source tests/suites/lib.sh
 need curl jq
 peers etcd
 [ -n "${BIN_DIR:-}" ] || build_tools ringbolt-tuning
+source tests/lib/members.sh
 
-declare -A SLOT=([a]=0 [b]=2 [c]=4 [d]=6 [spare]=8 [other]=10) ID=() PID=()
+# A member's number in members.sh is FIRST plus its slot.
+declare -A SLOT=([a]=0 [b]=1 [c]=2 [d]=3 [spare]=4 [other]=5) ID=() PID=()
 
-client() { echo "http://127.0.0.1:$((BASE + SLOT[$1]))"; }
+client() { client_url $((FIRST + SLOT[$1])); }
 
-peer() { echo "http://127.0.0.1:$((BASE + SLOT[$1] + 1))"; }
+peer() { peer_url $((FIRST + SLOT[$1])); }
 
 start() { # start MEMBER FLAG...
-    local name=$1
-    "${SERVER[@]}" --name="$name" --data-dir="$DIR/$name" \
-        --listen-client-urls="$(client "$name")" --advertise-client-urls="$(client "$name")" \
-        --listen-peer-urls="$(peer "$name")" --initial-advertise-peer-urls="$(peer "$name")" \
-        "${@:2}" >"$DIR/$name.log" 2>&1 &
-    PID[$name]=$!
+    launch $((FIRST + SLOT[$1])) --name="$1" --data-dir="$DIR/$1" "${@:2}"
+    PID[$1]=$!
 }
 
 ctl() { "$ETCDCTL" --endpoints="$(client "$1")" --command-timeout=20s "${@:2}"; }
@@ -33,12 +31,12 @@ prints() { # prints PATTERN COMMAND...
 }
 
 normalize() { # replaces ids and addresses by names, and drops times and the client's log
-    local name rules=(-e '/^\{"level"/d' -e 's/took = .*//' -e 's/ +/ /g'
+    local name port rules=(-e '/^\{"level"/d' -e 's/took = .*//' -e 's/ +/ /g'
         -e 's/(cluster) [0-9a-f]{8,}/\1 ID/' -e 's/remaining\([0-9]+s\)/remaining/'
         -e 's/, 3\.7\.[0-9]+,/, 3.7.x,/') # the peer may be of a later patch release than Ringbolt reports
     for name in "${!SLOT[@]}"; do
-        rules+=(-e "s/127.0.0.1:$((BASE + SLOT[$name]))/$name:client/g"
-            -e "s/127.0.0.1:$((BASE + SLOT[$name] + 1))/$name:peer/g")
+        port=$((CLIENT_PORT + 2 * (FIRST + SLOT[$name])))
+        rules+=(-e "s/127.0.0.1:$port/$name:client/g" -e "s/127.0.0.1:$((port + 1))/$name:peer/g")
     done
     for name in "${!ID[@]}"; do
         rules+=(-e "s/${ID[$name]}|$(printf %u "0x${ID[$name]}")/<$name>/g")
@@ -221,8 +219,8 @@ lose_quorum() {
     for path in health 'health?serializable=true' livez; do record get "$(client b)/$path"; done
 }
 
-play() { # play NAME FIRST_PORT COMMAND...: writes $WORK/NAME/transcript
-    DIR=$WORK/$1 BASE=$2 SERVER=("${@:3}")
+play() { # play NAME FIRST SERVER FLAG...: writes $WORK/NAME/transcript
+    DIR=$WORK/$1 FIRST=$2 BIN=$3 FLAGS=("${@:4}")
     trap 'jobs -p | xargs -r kill -9 2>/dev/null || true; wait 2>/dev/null' EXIT
     trap 'exit 130' TERM
     rm -rf "$DIR"
@@ -236,11 +234,11 @@ play() { # play NAME FIRST_PORT COMMAND...: writes $WORK/NAME/transcript
     lose_quorum
 }
 
-play_etcd() { MAY_FAIL=1 play etcd "$CLIENT_PORT" "$PEERS_DIR/bin/etcd" --unsafe-no-fsync; }
+play_etcd() { MAY_FAIL=1 play etcd 10 "$PEERS_DIR/bin/etcd" --unsafe-no-fsync; }
 
 trap 'jobs -p | xargs -r kill; wait; exit 130' INT TERM
 play_etcd &
-play ours $((CLIENT_PORT + 20)) "$BIN" --shards=2 --home-connections=0 &
+play ours 20 "$BIN" --shards=2 --home-connections=0 &
 status=0
 wait $! || status=$?
 wait
@@ -253,7 +251,6 @@ diff -U 6 "$WORK"/{etcd,ours}/transcript || fail "the transcripts differ"
 [ $status = 0 ] || fail "the sequence stopped early"
 echo "$(grep -c '^\$' "$WORK/ours/transcript") commands answered as by etcd"
 
-source tests/lib/members.sh
 source tests/lib/secured.sh
 source tests/suites/admin/health.sh
 check_outages

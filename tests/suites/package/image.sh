@@ -79,8 +79,6 @@ make_certificates() { # with kubeadm's file names
     export ETCDCTL_CACERT=$PKI/ca.crt ETCDCTL_CERT=$PKI/client.crt ETCDCTL_KEY=$PKI/client.key
 }
 
-peer_url() { echo "https://m$1.test:$(peer_port "$1")"; }
-
 start_pod() { # start_pod [FLAG...]: as member 4, with our ports for etcd's three
     local command port=$((CLIENT_PORT + 8))
     sed -e 's/NODE_NAME/m4/g; s/NODE_ADDRESS/127.0.0.2/g' -e "s/\b2379\b/$port/g" \
@@ -138,14 +136,13 @@ check_backup_and_restore() {
 }
 
 check_cluster() { # the names exist only inside
-    local n
+    PEERS_OVER=tls PEER_HOST='m{n}.test'
     echo '127.0.0.1 m1.test m2.test m3.test' >>"$ROOTFS/etc/hosts"
     FLAGS=(--data-dir='/var/lib/m{n}' --cert-file="$PKI_INSIDE/server.crt" --key-file="$PKI_INSIDE/server.key"
         --trusted-ca-file="$PKI_INSIDE/ca.crt" --client-cert-auth --peer-cert-file="$PKI_INSIDE/peer.crt"
         --peer-key-file="$PKI_INSIDE/peer.key" --peer-trusted-ca-file="$PKI_INSIDE/ca.crt"
-        --peer-client-cert-auth --initial-cluster="$(initial_cluster 1 2 3)")
-    for n in 1 2 3; do launch $n --listen-peer-urls="https://127.0.0.1:$(peer_port $n)"; done
-    await_ready 1 2 3
+        --peer-client-cert-auth)
+    start_cluster 1 2 3
     put 1 cluster yes
     expect_same_contents 1 2 3
     expect_value 3 cluster yes
