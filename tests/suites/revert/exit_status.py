@@ -22,14 +22,15 @@ from pathlib import Path
 ADMIN, ETCDCTL, URL, DIRECTORY, SEED, ROUNDS = sys.argv[1:]
 NAMES = ["a/1", "a/2", "a/3", "b/1", "b/2", "c"]
 OUTCOMES = ["success", "kept", "quiet", "time", "except", "no key", "named key", "not restored"]
+# All calls share it, because each new opener loads the system's certificates.
+OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # The value and the lease of each key.
 State = dict[str, tuple[str, int]]
 
 
 def call(path: str, **request: object) -> dict:
     """Sends a request to the server's JSON gateway."""
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with opener.open(f"{URL}/v3/{path}", json.dumps(request).encode(), timeout=60) as response:
+    with OPENER.open(f"{URL}/v3/{path}", json.dumps(request).encode(), timeout=60) as response:
         return json.load(response)
 
 
