@@ -50,7 +50,9 @@ need() { has_needs "$@" || skip "$MISSING"; } # need COMMAND...: or the suite is
 
 build_client() { # the Go client's checks, in $WORK/client
     need go
-    (cd tests/go && go build -o "$WORK/client" .)
+    # Go links a program again unless its output file is up to date, so all suites share one.
+    mkdir -p target/go
+    (flock 9 && go -C tests/go build -o ../../target/go/client . && install target/go/client "$WORK") 9>target/go/lock
 }
 
 has_peers() { # has_peers NAME...: builds them; false if this machine cannot get them
