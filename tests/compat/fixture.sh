@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # What record.sh and the suite `compat` share: how a fixture is served, and how its contents are
-# written down. Sourced after tests/suites/lib.sh and `peers etcd`.
+# written down. Sourced after tests/suites/lib.sh, `peers etcd` and `build_client`.
 
 # shellcheck disable=SC2034 # read by the scripts that source this file
 FIXTURES=tests/compat/fixtures
@@ -44,63 +44,9 @@ field() { sed -n "s/^\"$1\" : //p"; } # field NAME: its values in the output of 
 
 revision() { ctl get any -w fields | field Revision; }
 
-key_values() { grep -oE '\{"key":[^}]*\}'; } # one a line from -w json; keys and values are base64
+dump_present() { "$WORK/client" dump -endpoint "$(endpoint)" -user "${ETCDCTL_USER-}" "$@"; } # see tests/go/dump.go
 
-events() { # events FIRST LAST: the events of these revisions, one a line
-    local out=$WORK/events pid
-    : >"$out"
-    "$ETCDCTL" --endpoints="$(endpoint)" watch "" --prefix --prev-kv --rev="$1" -w json >"$out" &
-    pid=$!
-    wait_for 60 "the event of revision $2" grep -q "\"mod_revision\":$2,.*}$" "$out"
-    kill "$pid"
-    wait "$pid" || true
-    # How events are grouped into responses is free. The last revision has one event.
-    grep -oE '\{("type":1,)?"kv":\{[^}]*\}(,"prev_kv":\{[^}]*\})?\}' "$out" | sed -n "1,/\"mod_revision\":$2,/p"
-}
-
-dump_history() { # dump_history LAST: what no later write changes, up to that revision
-    local last=$1 hash compacted at
-    hash=$(ctl endpoint hashkv --rev="$last" -w json | grep -oE '"(hash|compact_revision|hash_revision)":[0-9]+')
-    compacted=$(sed -n 's/"compact_revision"://p' <<<"$hash")
-    echo "== HashKV"
-    echo "$hash"
-    echo "== keys below the compact revision"
-    { ctl get any --rev=$((compacted - 1)) 2>&1 || true; } | tail -n 1
-    for at in "$compacted" $(((compacted + last) / 2)) "$last"; do
-        echo "== keys at revision $at"
-        ctl get "" --prefix --rev="$at" -w json | key_values
-    done
-    echo "== events"
-    events "$compacted" "$last"
-}
-
-dump_auth() { # users, roles, and whose password is which
-    local name password
-    echo "== auth"
-    ctl auth status
-    for name in $(ctl role list); do ctl role get "$name"; done
-    for name in $(ctl user list); do
-        ctl user get "$name"
-        for password in first second; do
-            if ETCDCTL_USER=$name:$password ctl user get "$name" &>/dev/null; then echo "Password: $password"; fi
-        done
-    done
-}
-
-dump_present() { # ids, revision, keys and leases; neither the raft term nor a remaining TTL
-    local lease
-    echo "== members"
-    ctl member list -w fields | grep -E '^"(ClusterID|MemberID|ID|Name|PeerURL|IsLearner)"'
-    echo "== keys"
-    ctl get "" --prefix -w json >"$WORK/keys"
-    grep -oE '"(revision|count)":[0-9]+' "$WORK/keys"
-    key_values <"$WORK/keys"
-    for lease in $(ctl lease list | tail -n +2 | sort); do
-        echo "== lease $lease"
-        ctl lease timetolive "$lease" --keys -w fields | grep -aE '^"(ID|GrantedTTL|Key)"' | LC_ALL=C sort
-    done
-    [ -z "${ETCDCTL_USER-}" ] || dump_auth
-}
+dump_history() { dump_present -revision "$1"; } # dump_history LAST
 
 dump() { # dump DIRECTORY [RECORDED]: two files for each keyspace; history ends where RECORDED's does
     local KEYSPACE

@@ -34,6 +34,7 @@ shift 2
 source tests/suites/lib.sh
 need xz
 peers etcd
+build_client
 source tests/compat/fixture.sh
 source tests/compat/others.sh
 

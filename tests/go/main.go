@@ -14,6 +14,7 @@
 //	client sampled -endpoint URL                    prints the keys as sample does
 //	client differential -endpoint URL,URL -noted FILE  random requests through etcd and Ringbolt
 //	client equal -endpoint URL,URL                  the members hold the same state
+//	client dump -endpoint URL [-revision N]         prints a keyspace, or its history up to N
 //	client s3mock -port N -noted DIR                an S3 server that files in DIR steer
 //	client import -endpoint URL -rounds N -size B   puts N values as fast as it can
 //	client slowest -endpoint URL -rounds N          the longest write in N seconds
@@ -53,9 +54,10 @@ func main() {
 	rate := flags.Int64("rate", 1<<20, "throttle: bytes a second")
 	limit := flags.Int64("limit", 0, "throttle: bytes after which a connection breaks")
 	size := flags.Int("size", 100, "import: bytes of a value")
+	revision := flags.Int64("revision", 0, "dump: the last revision of the history")
 	var load traffic
 	flags.StringVar(&load.tlsDirectory, "tls", "", "checks, traffic, observe: directory of ca.crt, tls.crt and tls.key")
-	flags.StringVar(&load.user, "user", "", "traffic: name:password, for when authentication is on")
+	flags.StringVar(&load.user, "user", "", "traffic, dump: name:password, for when authentication is on")
 	flags.BoolVar(&load.strict, "strict", false, "traffic: no call may fail, and no connection may be closed")
 	var mixed differential
 	mixed.defineFlags(flags)
@@ -77,6 +79,9 @@ func main() {
 		os.Exit(mixed.run(strings.Split(*endpoint, ","), *noted, *seed))
 	case "equal":
 		os.Exit(mixed.runEqual(strings.Split(*endpoint, ",")))
+	case "dump":
+		runDump(*endpoint, load.user, *revision)
+		return
 	case "import":
 		runImport(*endpoint, *rounds, *size)
 		return

@@ -14,6 +14,7 @@ if [ $# = 0 ]; then
     exit
 fi
 
+build_client
 source tests/compat/fixture.sh
 source tests/compat/others.sh
 source tests/compat/data.sh
