@@ -14,6 +14,7 @@
 #   ./x suites                lists the suites
 #
 #   ./x compare [WORKLOAD]    compares Ringbolt with etcd and kine
+#   ./x measures COMMAND …    runs the project's own measures, or its soak test
 #   ./x package               builds tarballs, a .deb and a container image
 #   ./x setup [all]           only installs what ./x test [all] is missing
 #   ./x peers [NAME…]         gets etcd, kine, kube, kubernetes, kwok or h2spec,

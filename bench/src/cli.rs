@@ -1,44 +1,31 @@
-//! A black-box load generator: it uses only the wire protocol and does not link the engine.
-//!
-//! The `commands` run the `workloads`, a `load` or the fixed `measures`, on running servers or on
-//! those that `server` starts. All of them send through the `driver` and the `client`, and the
-//! `report` presents the results. What they write comes from `values`.
+//! The command line of `ringbolt-bench`.
 
-mod certificates;
-mod client;
-mod commands;
-mod driver;
-mod flags;
-mod kube;
-mod limits;
-mod load;
-mod measures;
-mod probe;
-mod report;
-mod server;
-mod stalls;
-mod tail;
-mod values;
-mod workloads;
-
+use std::ffi::OsString;
+use std::io;
 use std::process::ExitCode;
 
+use clap::error::{ContextKind, ContextValue};
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use ringbolt_connect::manual::{Shell, print_completion, print_man_page};
 
-use commands::{compare, snapshot, soak};
-use workloads::replay::record;
+use crate::commands::{self, compare};
+use crate::workloads::replay::record;
+use crate::{driver, flags, report, server, workloads};
 
-/// The client shares cores with the measured server, so its allocator must be cheap too.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+/// The flags of the fixed measures, which `compare` refuses with a pointer to their program.
+const MEASURES_FLAGS: &str = "--only --strict --auth --values --seconds --keys --leases \
+    --revisions --connections --kubernetes-seconds --store-megabytes --store-seconds --trials \
+    --join-megabytes";
 
 const EXAMPLES: &str = "\
 Examples:
   Measure the latency of a running server at 1000 puts a second:
     ringbolt-bench put --endpoints 127.0.0.1:2379 --rate 1000 --duration 10s
 
-  Start Ringbolt and etcd, compare them under Kubernetes traffic, and save the report:
+  Start Ringbolt and etcd, and compare them within a minute:
+    ringbolt-bench compare --etcd etcd
+
+  Compare them for longer under the traffic of 500 Kubernetes nodes, and save the report:
     ringbolt-bench compare --etcd etcd --json before.json kube --nodes 500
 
   Compare two servers that are already running:
@@ -71,16 +58,10 @@ enum Command {
     Record(Box<record::Arguments>),
     /// Measures several servers in interleaved rounds, and says how they compare.
     ///
-    /// It starts Ringbolt, etcd and kine on clean data, and gives each the WORKLOAD, by default
-    /// kube --nodes 500. With --etcd, and without a workload, --kine, --servers, --fsync or a list
-    /// of members, the fixed measures of etcd and Ringbolt run instead. To compare servers that are
-    /// already running, name each with --server NAME=ENDPOINTS.
+    /// It starts Ringbolt, etcd and kine on clean data, and gives each the WORKLOAD. The default is
+    /// a few seconds of Kubernetes traffic, so "compare --etcd etcd" ends within a minute. To
+    /// compare servers that are already running, name each with --server NAME=ENDPOINTS.
     Compare(compare::Arguments),
-    /// Measures the time, memory and put latency of saving a snapshot, beside etcd, and the time to
-    /// convert etcd's data directory.
-    Snapshot(snapshot::Arguments),
-    /// Runs Ringbolt at a steady request rate and checks errors, throughput, memory and disk use.
-    Soak(soak::Arguments),
     /// Sends load to a running server and prints throughput and latency.
     Load(Box<commands::load::Arguments>),
     /// Shows a report that --json has saved, as text or in any other format.
@@ -98,7 +79,7 @@ enum Command {
 }
 
 /// Returns the command line's definition. Outside `compare`, a workload has flags for its servers.
-fn command() -> clap::Command {
+pub fn command() -> clap::Command {
     Arguments::command().mut_subcommands(|command| {
         if !workloads::Workload::has_subcommand(command.get_name()) {
             return command;
@@ -114,18 +95,22 @@ fn parse<T: FromArgMatches>(matches: &ArgMatches) -> T {
     T::from_arg_matches(matches).unwrap_or_else(|error| error.exit())
 }
 
-fn main() -> ExitCode {
-    // mimalloc has turned huge pages off, and the servers that we compare would inherit that.
-    let _best_effort = rustix::thread::disable_transparent_huge_pages(false);
-    server::launcher::exec_if_launcher();
-    let matches = match flags::matches(&command(), std::env::args_os().collect()) {
+/// Runs `ringbolt-bench`.
+pub fn main() -> ExitCode {
+    prepare_process();
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let matches = match flags::matches(&command(), words.clone()) {
         Ok(matches) => matches,
-        // The error may quote an unexpected argument, which could be a URL with a password.
-        Err(error) if error.use_stderr() && error.to_string().contains('@') => {
-            eprint!("{}", report::without_url_passwords(&error.to_string()));
+        Err(error) => {
+            let text = match why_removed(&error, &words) {
+                Some(reason) => format!("error: {reason}\n"),
+                // The error may quote an unexpected argument, which could be a URL with a password.
+                None if error.use_stderr() && error.to_string().contains('@') => error.to_string(),
+                None => error.exit(),
+            };
+            eprint!("{}", report::without_url_passwords(&text));
             return ExitCode::from(2);
         }
-        Err(error) => error.exit(),
     };
     let result = match parse::<Arguments>(&matches).command {
         Command::Workload(workload) => {
@@ -135,18 +120,46 @@ fn main() -> ExitCode {
         }
         Command::Record(arguments) => record::run(&arguments),
         Command::Compare(arguments) => compare::run(&arguments),
-        Command::Snapshot(arguments) => snapshot::run(&arguments),
-        Command::Soak(arguments) => soak::run(&arguments),
         Command::Report(arguments) => commands::report::run(&arguments),
         Command::Diff(arguments) => return report::diff::run(&arguments),
         Command::Completion { shell } => print_completion(command(), shell),
         Command::Man => print_man_page(&command()),
         Command::Load(arguments) => commands::load::run(&arguments),
     };
+    exit_code("ringbolt-bench", result)
+}
+
+/// Names the next step if `error` is about a command or a flag that release 0.5.0 had.
+fn why_removed(error: &clap::Error, words: &[OsString]) -> Option<String> {
+    let unknown = error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg));
+    let Some(ContextValue::String(word)) = unknown else { return None };
+    let is_compare = words.iter().any(|word| word == "compare");
+    let command = match word.as_str() {
+        "--ours" if is_compare => return Some("--ours is called --ringbolt".to_owned()),
+        "soak" => "soak",
+        "snapshot" => "compare --only snapshot",
+        flag if is_compare && MEASURES_FLAGS.split(' ').any(|it| it == flag) => "compare --help",
+        _ => return None,
+    };
+    Some(format!(
+        "{word} belongs to the project's own measures, which are not installed. In a checkout of \
+         Ringbolt, run:\n  ./x measures {command}"
+    ))
+}
+
+/// What a program that starts servers must do first.
+pub fn prepare_process() {
+    // mimalloc has turned huge pages off, and the servers that we compare would inherit that.
+    let _best_effort = rustix::thread::disable_transparent_huge_pages(false);
+    server::launcher::exec_if_launcher();
+}
+
+/// Prints the error of a command, if it has failed, and returns its exit code.
+pub fn exit_code(program: &str, result: io::Result<()>) -> ExitCode {
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("ringbolt-bench: {}", report::without_url_passwords(&error.to_string()));
+            eprintln!("{program}: {}", report::without_url_passwords(&error.to_string()));
             if driver::interrupted() { driver::INTERRUPTED.into() } else { ExitCode::FAILURE }
         }
     }
@@ -161,5 +174,22 @@ mod tests {
     #[test]
     fn reference_is_current() {
         reference::assert_current("ringbolt-bench.md", &reference::commands(command()));
+    }
+
+    #[test]
+    fn what_has_left_the_program_names_its_new_place() {
+        let reason = |line: &str| {
+            let words: Vec<OsString> = line.split(' ').map(Into::into).collect();
+            why_removed(&flags::matches(&command(), words.clone()).expect_err("refused"), &words)
+        };
+        for (line, end) in [
+            ("b soak --minutes 1", "./x measures soak"),
+            ("b snapshot --etcd etcd", "./x measures compare --only snapshot"),
+            ("b compare --etcd etcd --only=event", "./x measures compare --help"),
+            ("b compare --ours x", "--ringbolt"),
+        ] {
+            assert!(reason(line).is_some_and(|text| text.ends_with(end)), "{line}");
+        }
+        assert_eq!(["b put --only x", "b compare --other"].map(reason), [None, None]);
     }
 }

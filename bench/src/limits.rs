@@ -15,23 +15,6 @@ pub const READY_S_MAX: u64 = 120;
 pub const LATENCY_US_MAX: u64 = 60_000_000;
 /// Keys per transaction in a bulk load.
 pub const BULK_KEYS_PER_TXN: usize = 100;
-/// Maximum number of pipelined calls in a bulk load.
-pub const CALLS_IN_FLIGHT: usize = 500;
-/// Maximum total size of the pipelined calls in a bulk load. More would inflate the measured
-/// server's memory.
-pub const CALL_BYTES_IN_FLIGHT: usize = 512 * 1024;
-/// Size of the no-op transactions that grow the WAL to force a checkpoint.
-pub const CHECKPOINT_TXN_BYTES: usize = 16 * 1024;
-/// Number of no-op transactions between two checks for a new checkpoint.
-pub const CHECKPOINT_TXNS: u64 = 256;
-/// Polling interval while a checkpoint is being written.
-pub const CHECKPOINT_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Forcing a checkpoint fails after this many no-op transactions (4 GiB).
-pub const CHECKPOINT_TXNS_MAX: u64 = 256 * 1024;
-/// Timeout for all leases to expire. Exceeding it aborts the run.
-pub const EXPIRY_S_MAX: u64 = 120;
-/// Time that a server gets to finish background work before it is measured.
-pub const SETTLE_S: u64 = 10;
 
 // The client
 
@@ -97,6 +80,9 @@ pub const WATCH_PUTS_AHEAD_MAX: usize = 100_000;
 
 // Comparisons
 
+/// The default comparison begins no round that would end after this time. The rest of its minute is
+/// for a round that is slower than the earlier ones.
+pub const DEFAULT_COMPARISON_TIME_MAX: Duration = Duration::from_secs(54);
 /// The time limit of one probe of the raw disk or socket latency. A slow disk reaches it.
 pub const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 /// A comparison warns that the machine's speed has changed if the highest median latency of a
@@ -118,9 +104,6 @@ pub const MEMORY_SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between two samples of a server's disk usage. A sample takes a system call per open
 /// file.
 pub const DISK_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between two checks for Ctrl-C while a comparison runs one of its fixed measures. Ctrl-C
-/// kills the servers.
-pub const INTERRUPT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for the ports of a killed server to become free.
 pub const PORT_RELEASE_TIME_MAX: Duration = Duration::from_secs(3);
 /// The TCP relay that adds network latency stops reading a connection while it has queued this many
@@ -243,101 +226,9 @@ pub const TAIL_SETTLE_CHECKS_MAX: u32 = 75;
 
 // Clusters
 
-/// Timeout for a cluster to agree on a leader, and to accept a new member.
+/// Timeout for a cluster to agree on a leader.
 pub const STABLE_S_MAX: u64 = 30;
 /// A member counts as caught up if it answers a linearizable read within this time.
 pub const MEMBER_CALL_TIME_MAX: Duration = Duration::from_millis(250);
 /// Polling interval for a member's readiness and memory.
 pub const MEMBER_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// During a failover, another put is sent after this time without an acknowledgement.
-pub const FAILOVER_RETRY: Duration = Duration::from_millis(5);
-/// Duration of the writes before the leader is signalled. A member that was restarted in the
-/// previous trial connects to the other follower meanwhile.
-pub const FAILOVER_WARM_UP: Duration = Duration::from_millis(150);
-/// How long a failover trial keeps writing after the first acknowledgement in the new term.
-pub const FAILOVER_TAIL: Duration = Duration::from_millis(50);
-/// Duration of the writes before the leader's disk fails.
-pub const SICK_LEADER_WARM_UP: Duration = Duration::from_secs(1);
-/// Duration of the writes after the first acknowledgement in a new term. The old leader still runs,
-/// and could disturb the new one.
-pub const SICK_LEADER_TAIL: Duration = Duration::from_secs(3);
-/// Timeout for a failover.
-pub const FAILOVER_S_MAX: u64 = 15;
-/// Number of connections that fill the store before a member joins.
-pub const JOIN_FILL_CONNECTIONS: u64 = 4;
-
-// Snapshots
-
-/// The largest store to save, in MB. etcd's file for it still fits in the servers' quota of 8 GiB.
-pub const SNAPSHOT_MEGABYTES_MAX: u64 = 6000;
-
-// Soak test
-
-/// Number of connections that generate the load.
-pub const SOAK_CONNECTIONS: usize = 8;
-/// Calls in flight per connection in the closed loop that measures capacity.
-pub const SOAK_CLOSED_IN_FLIGHT: usize = 16;
-/// Maximum calls in flight per connection in the open loop.
-pub const SOAK_OPEN_IN_FLIGHT: usize = 128;
-/// Calls that are overdue by more than this are skipped.
-pub const SOAK_CATCH_UP: Duration = Duration::from_millis(250);
-/// Minimum sleep while waiting for the next call to become due.
-pub const SOAK_SLEEP_MIN: Duration = Duration::from_micros(100);
-/// Memory is checked only if the first third of the run had at least this many compactions.
-pub const SOAK_COMPACTIONS_MIN: u64 = 3;
-/// After the first third, the run is split into this many parts to compare their memory. Over one
-/// hour, each part is five minutes.
-pub const SOAK_MEMORY_PARTS: usize = 12;
-/// Minimum number of sampling windows in each of the parts of a soak run whose median memory is
-/// compared. See [`SOAK_MEMORY_PARTS`].
-pub const SOAK_MEMORY_PART_MIN: usize = 3;
-/// Maximum difference in the server's median resident memory between any two parts of a soak run.
-/// See [`SOAK_MEMORY_PARTS`].
-pub const SOAK_GROWTH_PERCENT_MAX: u64 = 5;
-/// Minimum share of due calls that must complete over the whole run. The load is below capacity, so
-/// calls are lost only in stalls longer than [`SOAK_CATCH_UP`].
-pub const SOAK_COMPLETED_PERCENT_MIN: u64 = 99;
-/// Minimum share of due calls that must complete in each window of a soak run. It allows a stall of
-/// one second in a 10 s window.
-pub const SOAK_WINDOW_COMPLETED_PERCENT_MIN: u64 = 90;
-/// Minimum window length. In a shorter window, the backlog at its end could exceed 10 % of its
-/// calls.
-pub const SOAK_WINDOW_S_MIN: u64 = 3;
-/// Pause between two runs of the probe that tracks the machine's speed during a soak test.
-pub const SPEED_PAUSE: Duration = Duration::from_millis(50);
-/// Numbers sorted per run of the speed probe. Takes a few tenths of a millisecond.
-pub const SPEED_PROBE_NUMBERS: usize = 8192;
-/// Dependent memory reads per run of the speed probe. Takes about as long as the sort.
-pub const SPEED_PROBE_READS: usize = 2048;
-/// Slots in the probe's pointer chain: 128 MiB, more than a VM's share of the CPU cache. Must be a
-/// power of two.
-pub const SPEED_PROBE_MEMORY: usize = 1 << 24;
-/// The server checkpoints after this much WAL, or after the size of its state if that is larger.
-/// See docs/decisions/checkpoints-and-disk-space.md.
-pub const SOAK_WAL_BYTES_MIN: u64 = 64 << 20;
-/// The server's maximum WAL segment size.
-pub const SOAK_SEGMENT_BYTES: u64 = 64 << 20;
-/// Maximum number of error messages printed.
-pub const SOAK_ERRORS_SHOWN_MAX: usize = 5;
-/// Warm-up time before capacity is measured.
-pub const SOAK_WARM_UP: Duration = Duration::from_secs(2);
-
-// Interference
-
-/// Target for the extra server memory that slow list readers may cause.
-pub const SLOW_LISTS_BYTES_MAX: u64 = 64 << 20;
-/// Target for the factor by which slow list readers may raise the p99 latency of foreground puts.
-pub const SLOW_LISTS_RATIO_MAX: f64 = 1.5;
-/// Duration of the baseline measurement before the slow readers start.
-pub const SLOW_LISTS_BASELINE_S: u64 = 60;
-/// Timeout for every slow reader to finish one list: three times what a million keys take at 1
-/// MB/s.
-pub const SLOW_LISTS_S_MAX: u64 = 1000;
-/// Pause between two reads of a slow reader.
-pub const SLOW_READ_PAUSE: Duration = Duration::from_millis(10);
-/// Target for the throughput of each slow reader, which tries to read 1 MB/s.
-pub const SLOW_READ_MB_PER_S_MIN: f64 = 0.9;
-/// Maximum burst with which a slow reader catches up after its socket was empty.
-pub const SLOW_READ_BYTES_MAX: u64 = 256 * 1024;
-/// Open files to allow for in addition to the idle connections, in the server and in this process.
-pub const OTHER_OPEN_FILES_MAX: u64 = 768;

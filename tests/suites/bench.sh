@@ -1,17 +1,25 @@
 #!/usr/bin/env bash
 # ringbolt-bench as its users run it: on this server and a real etcd, over every transport, and with
 # servers that stall, die or are full. No check fails because the machine is slow.
+#   bench.sh [PART...]   all parts by default, side by side
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-25400}
 source tests/suites/lib.sh
+source tests/lib/parts.sh
 source tests/lib/pki.sh
 need curl jq openssl
 peers etcd
-[ -n "${BIN_DIR:-}" ] || build_tools ringbolt-bench
+[ -n "${BIN_DIR:-}" ] || build_tools ringbolt-bench ringbolt-measures
+if [ $# != 1 ]; then
+    [ $# != 0 ] || set -- etcd ringbolt compare guards stalled running values measures
+    BIN_DIR=${BIN_DIR:-$TOOLS} side_by_side 3 20 "$@"
+    exit
+fi
 BENCH=${BIN_DIR:-$TOOLS}/ringbolt-bench
 OUR_SERVER=$BIN
 ENDPOINT=127.0.0.1:$CLIENT_PORT
 REPORT=$WORK/report.json
+source tests/suites/bench/measures.sh
 source tests/suites/bench/running.sh
 
 ended() { # ended EXPECTED ACTUAL: checks an exit code
@@ -233,18 +241,6 @@ check_guards() {
     check_guard disk "mount -t tmpfs -o size=100m none $WORK/disk" --data-dir="$WORK/disk/data"
 }
 
-check_soak_directory() { # a soak deletes its own directory after Ctrl-C, and nothing else
-    local directory=$WORK/soak
-    mkdir -p "$directory/ringbolt-bench.soak.0/other"
-    env --default-signal=INT "$BENCH" soak --ours "$OUR_SERVER" --directory "$directory" --port "$CLIENT_PORT" >"$WORK/out" 2>&1 &
-    LOAD_PID=$!
-    wait_for 30 "the server of the soak" curl -sf "http://$ENDPOINT/readyz"
-    kill -INT $LOAD_PID
-    await_load 130
-    [ "$(must find "$directory" -mindepth 1 -printf '%f ')" = 'ringbolt-bench.soak.0 other ' ] ||
-        fail "the soak has left its files, or deleted others"
-}
-
 check_tls_and_auth() { # check_tls_and_auth PRODUCT: with JWTs, which are longer than simple tokens
     local pki=$WORK/pki url=https://$ENDPOINT
     local tls=(--cacert "$pki/ca.crt" --cert "$pki/member.crt" --key "$pki/member.key")
@@ -394,12 +390,12 @@ check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 by
     holds '[.runs[].figures[] | select(.name == "response size") | .value] | length >= 2 and all(. > 256000)'
 }
 
-check_fixed_measures() {
+check_default_comparison() { # its verdict comes first
     "$BENCH" compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
-        --port $((CLIENT_PORT + 2)) --rounds 1 --seconds 1 --only "get, 1 client" --json \
-        >"$REPORT" 2>"$WORK/out" || ended 0 $?
-    holds '.runs | length == 2'
-    says '^Server version: etcd 3.*; Ringbolt '
+        --port $((CLIENT_PORT + 2)) --json "$REPORT" >"$WORK/out" 2>"$WORK/progress" || ended 0 $?
+    holds '.runs | length >= 2 and all(.workload == "kube" and .error == null)'
+    [[ $(tr '\n' ' ' <"$WORK/out") == "$(jq -r '.verdict | gsub("µ"; "u")' "$REPORT") "* ]] ||
+        fail "the verdict is not first: $(head "$WORK/out")"
 }
 
 check_stalls() { # the benchmark is frozen for half of the time, which its probe takes for the machine's stalls
@@ -422,46 +418,46 @@ check_stalls() { # the benchmark is frozen for half of the time, which its probe
     [ -z "$(must find "${disks[@]}" -mindepth 1)" ] || fail "compare has left files on a member's disk"
 }
 
-pki_ca "$WORK/pki" ca
-pki_ca "$WORK/pki" other
-pki_cert "$WORK/pki" ca member member IP:127.0.0.1
-for product in etcd ringbolt; do
-    [ $product = etcd ] && BIN=$PEERS_DIR/bin/etcd || BIN=$OUR_SERVER
-    start_server $product
+check_product() { # check_product PRODUCT
+    pki_ca "$WORK/pki" ca
+    pki_ca "$WORK/pki" other
+    pki_cert "$WORK/pki" ca member member IP:127.0.0.1
+    start_server "$1"
     check_workloads
-    check_replay $product
-    check_tail $product
+    check_replay "$1"
+    check_tail "$1"
     kill_server
-    start_server $product-small --quota-backend-bytes=$((8 << 20))
+    start_server "$1-small" --quota-backend-bytes=$((8 << 20))
     check_failures
     kill_server
-    check_tls_and_auth $product
-    echo "$product: the workloads, a replay, their cleanup, failures by status, TLS and auth"
-done
-check_guards
-check_soak_directory
-echo "a small memory, a small disk, and the directory of a soak"
-check_two_running_servers
-echo "two running servers, and load"
-start_server random
-check_values
-echo "random and similar values"
-start_server stalled
-check_open_loop
-check_searches
-check_early_ends
-echo "an open loop, searches, and runs that end early"
-if is_quick; then
-    check_compare --rounds 1
-    holds '.runs | length == 2'
-else
-    peers kine
-    check_compare --kine "$PEERS_DIR/bin/kine" --members 1,3 --fsync safe,memory --rounds 2
-    holds '[.runs[].server] | unique | length >= 7'
-fi
-check_saved_report
-check_released_report
-check_compared_reads
-check_fixed_measures
-check_stalls
-echo "compare"
+    check_tls_and_auth "$1"
+    echo "the workloads, a replay, their cleanup, failures by status, TLS and auth"
+}
+
+check_comparisons() {
+    if is_quick; then
+        check_compare --rounds 1
+        holds '.runs | length == 2'
+    else
+        peers kine
+        check_compare --kine "$PEERS_DIR/bin/kine" --members 1,3 --fsync safe,memory --rounds 2
+        holds '[.runs[].server] | unique | length >= 7'
+    fi
+    check_saved_report
+    check_released_report
+    check_compared_reads
+    check_stalls
+    is_quick || check_default_comparison
+}
+
+case $1 in
+    etcd) BIN=$PEERS_DIR/bin/etcd; check_product etcd ;;
+    ringbolt) check_product ringbolt ;;
+    compare) check_comparisons ;;
+    guards) check_guards ;;
+    stalled) start_server stalled; check_open_loop; check_searches; check_early_ends ;;
+    running) check_two_running_servers ;;
+    values) start_server random; check_values ;;
+    measures) check_measures ;;
+    *) fail "there is no part $1" ;;
+esac

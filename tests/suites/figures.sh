@@ -5,8 +5,8 @@ set -euo pipefail
 source tests/suites/lib.sh
 peers etcd
 ! is_quick || unset TOOLS_ARE_BUILT # the quick tier has no release build
-TIER=full build_tools ringbolt-bench
+TIER=full build_tools ringbolt-measures
 mkdir -p target/results
-target/release/ringbolt-bench compare --etcd "$PEERS_DIR/bin/etcd" --ours "$BIN" --directory "$WORK" \
+target/release/ringbolt-measures compare --etcd "$PEERS_DIR/bin/etcd" --ringbolt "$BIN" --directory "$WORK" \
     --rounds "${ROUNDS:-1}" --seconds "${SECONDS_EACH:-2}" --keys "${KEYS:-1000000}" \
     --leases "${LEASES:-100000}" --revisions "${REVISIONS:-1000000}" --details --plot target/results/figures.svg "$@"

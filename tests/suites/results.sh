@@ -28,7 +28,7 @@ prepare() {
     [[ $EUID = 0 && -c /dev/fuse ]] || skip "the modelled disks and the probe's priority need root and /dev/fuse"
     need losetup mkfs.ext4 chrt unshare ip
     peers etcd
-    [ -n "${BIN_DIR:-}" ] || TIER=full build_tools ringbolt ringbolt-bench harness
+    [ -n "${BIN_DIR:-}" ] || TIER=full build_tools ringbolt ringbolt-bench ringbolt-measures harness
     PATH=$(realpath "${BIN_DIR:-target/release}"):$PEERS_DIR/bin:$PATH
 }
 
@@ -50,7 +50,9 @@ with_reno() { # with_reno COMMAND...: in a network namespace of its own
 }
 
 compare() { # compare ARGUMENT...: three rounds. With DISKS, it runs where $DISK1 and so on are those models
-    local line="ringbolt-bench compare --etcd etcd $*" harness=()
+    local program=ringbolt-bench
+    [[ " $* " != *' --only '* ]] || program=ringbolt-measures
+    local line="$program compare --etcd etcd $*" harness=()
     local own=(--ringbolt "$(command -v ringbolt)" --details --json "$OUT/$PART.json" --plot "$OUT/$PART.svg")
     [[ $line == *' --directory '* ]] || own+=(--directory "$WORK")
     echo "$line" >"$OUT/$PART.command"
@@ -63,18 +65,18 @@ compare() { # compare ARGUMENT...: three rounds. With DISKS, it runs where $DISK
 
 # A virtual disk can stop whenever a server frees memory or a file, so repeats do not help there. A model does not.
 # shellcheck disable=SC2016 # the harness sets the variables
-compare_three() { # compare_three ARGUMENT...: each member on a modelled disk
-    DISKS='--gibibytes 3 gp3 gp3 gp3' compare "${TIMED[@]}" --members 3 '--member-directory={$DISK1,$DISK2,$DISK3}' "$@"
+compare_three() { # compare_three ARGUMENT...: each of three members on a modelled disk
+    DISKS='--gibibytes 3 gp3 gp3 gp3' compare "${TIMED[@]}" '--member-directory={$DISK1,$DISK2,$DISK3}' "$@"
 }
 
 # Each apiserver lists all pods once in five minutes, so 100 s of three apiservers have one such list.
 part_cluster() {
-    compare_three --tls --etcd-separate-http --peer-delay 2ms \
+    compare_three --members 3 --tls --etcd-separate-http --peer-delay 2ms \
         kube --nodes 500 --pods 5000 --warm-up 10s --duration 100s --compaction-interval 60s
 }
 
 part_gets() {
-    compare_three --tls --etcd-separate-http --peer-delay 2ms \
+    compare_three --members 3 --tls --etcd-separate-http --peer-delay 2ms \
         kube --kubernetes 1.38 --nodes 500 --pods 2000 --events 1000 --duration 15s --full-list-interval 0
 }
 
@@ -103,7 +105,7 @@ part_jobs() {
         tail --scale 0.4 --values random --jobs lists,snapshot,rewrite,compact,watchers,large,delete
 }
 
-part_failover() { compare_three --trials 9 --only failover; }
+part_failover() { compare_three --rounds 9 --only failover; }
 
 # Without the lock, etcd's restart after a kill would read the pages that the machine has evicted.
 # shellcheck disable=SC2016 # the harness sets the variable

@@ -90,7 +90,7 @@ tell_of_quick_build() { # tell_of_quick_build COMMAND
 run_tool() { # run_tool PROGRAM [ARGUMENT...]: in the caller's directory, with only its output on stdout
     local program=$PWD/target/server/$1 server=()
     # These commands start the server that is beside the program.
-    [[ "$1 ${2:-}" != "ringbolt-bench "@(compare|soak|snapshot) ]] || server=(ringbolt)
+    [[ "$1 ${2:-}" != @("ringbolt-bench compare"|"ringbolt-measures "*) ]] || server=(ringbolt)
     { setup; build "${X_PROFILE:-quick}" "$1" "${server[@]}"; } >&2
     [ "$1" != ringbolt-bench ] || tell_of_quick_build "./x bench" >&2
     cd "${X_CALLER:-.}"
@@ -229,6 +229,7 @@ compare() { # compare [FLAG...] [WORKLOAD...]: the three servers, with ringbolt-
         "html=$RESULTS/compare.html" "json=$RESULTS/compare.json"; do
         [[ " $* " == *" --${pair%%=*}"[\ =]* ]] || defaults+=("--$pair")
     done
+    [ $# != 0 ] || set -- kube --nodes 500 # the README's traffic, for longer than the tool's default
     say "comparing"
     exec target/release/ringbolt-bench compare "${defaults[@]}" "$@"
 }
@@ -244,6 +245,7 @@ case ${1:-} in
             *) RINGBOLT_INTERACTIVE=true exec "$BIN" "$@" ;; # on a terminal, the log is for people
         esac ;;
     admin | bench | tuning) run_tool "ringbolt-$1" "${@:2}" ;;
+    measures) X_PROFILE=release run_tool ringbolt-measures "${@:2}" ;;
     test) shift; run_tests "$@" ;;
     compare) shift; compare "$@" ;;
     package) setup; bash server/packaging/build.sh ;;

@@ -30,9 +30,13 @@ const LAYERS: &[(&str, &str)] = &[
     (
         "bench/src/",
         "limits values flags report client certificates driver kube probe stalls server load \
-         tail workloads measures commands",
+         tail workloads rounds commands cli",
     ),
-    ("bench/src/commands/", "workload report load compare snapshot soak"),
+    ("bench/src/commands/", "workload report load compare"),
+    (
+        "bench/measures/src/",
+        "limits options targets interrupt member fill measures table results compare soak",
+    ),
 ];
 
 /// Reports each import of a higher layer, and each module that has no place in `LAYERS`. The items

@@ -41,6 +41,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("bench", &["ringbolt-client", "ringbolt-connect", "ringbolt-proto"]),
+    ("bench/measures", &["ringbolt-bench", "ringbolt-proto"]),
     (
         "tuning",
         &[

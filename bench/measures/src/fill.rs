@@ -1,21 +1,23 @@
-//! Fills a store before a measurement.
+//! Fills a store before a measurement, and counts its keys afterwards.
 
 use std::io;
 
+use bytes::Bytes;
 use prost::Message;
-use ringbolt_proto::etcdserverpb::{RequestOp, TxnRequest, request_op::Request};
+use ringbolt_bench::{
+    BULK_KEYS_PER_TXN, Endpoint, Kind, POD, Pool, Server, VALUE_BYTES, method, prefix_end, put,
+    random, replica_set,
+};
+use ringbolt_proto::etcdserverpb::{
+    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, request_op::Request,
+};
 
-use crate::client::{Endpoint, method};
-use crate::driver::Pool;
-use crate::driver::messages::put;
-use crate::limits::{BULK_KEYS_PER_TXN, CALL_BYTES_IN_FLIGHT, CALLS_IN_FLIGHT};
-use crate::load::VALUE_BYTES;
-use crate::load::workload::{KEYS, key};
-use crate::server::Server;
-use crate::values::random;
+use crate::limits::{CALL_BYTES_IN_FLIGHT, CALLS_IN_FLIGHT};
 
-/// Upper bound on the size of one transaction sent by [`fill`].
-const TXN_BYTES: usize = 40_000;
+/// Size of a typical Kubernetes pod object.
+pub const POD_BYTES: usize = 10_000;
+/// Upper bound on what a put adds to its value: the key and the framing.
+const PUT_OVERHEAD_BYTES: usize = 100;
 
 /// Sends `total` pipelined calls of at most `bytes` each to the method `path`, and waits for all
 /// responses. `request` encodes the request with a given sequence number.
@@ -33,11 +35,37 @@ pub fn pipeline(
     })
 }
 
-/// Writes the keys of the get workload, so that gets find them even if no put measure ran first.
-pub fn preload(server: &Server) -> io::Result<()> {
-    pipeline(&server.unix(), method::PUT, KEYS, 2 * VALUE_BYTES, |number| {
-        put(key(number), &random(VALUE_BYTES)).encode_to_vec()
+/// Sends `total` puts with values of `value_bytes`, each in a revision of its own.
+pub fn put_each(
+    server: &Server,
+    total: u64,
+    value_bytes: usize,
+    put: impl Fn(u64) -> PutRequest,
+) -> io::Result<()> {
+    let bytes = value_bytes + PUT_OVERHEAD_BYTES;
+    pipeline(&server.tcp(), method::PUT, total, bytes, |number| put(number).encode_to_vec())
+}
+
+/// Like [`put_each`], but many puts share a transaction, which is much faster for small values.
+pub fn put_in_bulk(
+    server: &Server,
+    total: u64,
+    value_bytes: usize,
+    put: impl Fn(u64) -> PutRequest,
+) -> io::Result<()> {
+    let (batch, bytes) = (BULK_KEYS_PER_TXN as u64, value_bytes + PUT_OVERHEAD_BYTES);
+    pipeline(&server.tcp(), method::TXN, total.div_ceil(batch), BULK_KEYS_PER_TXN * bytes, |txn| {
+        let success = (txn * batch..total.min((txn + 1) * batch))
+            .map(|number| RequestOp { request: Some(Request::RequestPut(put(number))) })
+            .collect();
+        TxnRequest { success, ..TxnRequest::default() }.encode_to_vec()
     })
+}
+
+/// Writes `keys` small values under `prefix`.
+pub fn fill(server: &Server, prefix: &str, keys: u64) -> io::Result<()> {
+    let put = |number| put(numbered_key(prefix, number), &random(VALUE_BYTES));
+    put_in_bulk(server, keys, VALUE_BYTES, put)
 }
 
 /// Returns a 20-byte key: `prefix`, a slash and the zero-padded number.
@@ -46,15 +74,26 @@ pub fn numbered_key(prefix: &str, number: impl std::fmt::Display) -> String {
     format!("{prefix}/{number:0>digits$}")
 }
 
-/// Writes `keys` keys under `prefix`, batched into transactions.
-pub fn fill(server: &Server, prefix: &str, keys: usize) -> io::Result<()> {
-    let txns = u64::try_from(keys.div_ceil(BULK_KEYS_PER_TXN)).expect("few transactions");
-    pipeline(&server.tcp(), method::TXN, txns, TXN_BYTES, |number| {
-        let from = usize::try_from(number).expect("fewer than keys") * BULK_KEYS_PER_TXN;
-        let success = (from..(from + BULK_KEYS_PER_TXN).min(keys))
-            .map(|number| put(numbered_key(prefix, number), &random(VALUE_BYTES)))
-            .map(|put| RequestOp { request: Some(Request::RequestPut(put)) })
-            .collect();
-        TxnRequest { success, ..TxnRequest::default() }.encode_to_vec()
-    })
+/// Returns the next value of a pod. Similar pods resemble each other as in a real cluster.
+pub fn pod(kind: Kind, number: u64) -> Bytes {
+    match kind {
+        Kind::Random => random(POD_BYTES),
+        Kind::Similar => POD.value(replica_set(number), number, POD_BYTES),
+    }
+}
+
+/// Returns the number of keys that begin with `prefix`.
+pub fn count_keys(server: &Server, prefix: &'static str) -> io::Result<u64> {
+    let (key, range_end) = (prefix.into(), prefix_end(prefix.as_bytes()));
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    let response: RangeResponse = server.connect()?.request(method::RANGE, &request)?;
+    Ok(response.count.cast_unsigned())
+}
+
+/// Fails unless a restarted server has `keys` keys that begin with `prefix`.
+pub fn check_key_count(server: &Server, prefix: &'static str, keys: u64) -> io::Result<()> {
+    match count_keys(server, prefix)? {
+        count if count == keys => Ok(()),
+        count => Err(io::Error::other(format!("{count} of {keys} keys exist after the restart"))),
+    }
 }

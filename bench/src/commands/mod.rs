@@ -3,6 +3,4 @@
 pub mod compare;
 pub mod load;
 pub mod report;
-pub mod snapshot;
-pub mod soak;
 pub mod workload;

@@ -19,10 +19,7 @@ pub mod watch;
 
 pub use bracket::Bracket;
 pub use estimate::Estimate;
-pub use interrupt::{
-    INTERRUPTED, catch_interrupts, check_interrupt, interrupted, killing_servers_on_interrupt,
-    pause,
-};
+pub use interrupt::{INTERRUPTED, catch_interrupts, check_interrupt, interrupted, pause};
 pub use keys::{KeyOptions, Keys, delete_prefix, prefix_end};
 pub use pacer::Pacer;
 pub use pool::{Pool, PreciseTimers, Reply, Stream, call_all};

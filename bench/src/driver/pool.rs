@@ -21,9 +21,7 @@ use super::guard;
 use crate::client::{
     Code, Connection, Endpoint, Response, Status, Target, Token, header_block, method,
 };
-use crate::limits::{
-    FANOUT_READ_BYTES, HOUSEKEEPING_CALLS, POLL_TIME_MAX, RESPONSE_S_MAX, UNSENT_BYTES_MAX,
-};
+use crate::limits::{HOUSEKEEPING_CALLS, POLL_TIME_MAX, RESPONSE_S_MAX, UNSENT_BYTES_MAX};
 
 /// Connections and their calls. Each call carries a tag `T`, which comes back with its reply.
 pub struct Pool<T> {
@@ -49,9 +47,6 @@ pub struct Pool<T> {
     pub last_input: Instant,
     responses: Vec<Response>,
     scratch: Vec<u8>,
-    /// For streams whose messages are only counted: a shared read buffer, and the number of
-    /// messages since the last [`Pool::take_count`].
-    counted: (Vec<u8>, usize),
     _timers: PreciseTimers,
 }
 
@@ -84,8 +79,6 @@ struct Link<T> {
     is_dirty: bool,
     /// True while the socket takes no more bytes.
     is_blocked: bool,
-    /// The tag of the link's stream, if its messages are only counted and not decoded.
-    counted: Option<T>,
 }
 
 /// Holds the thread's previous timer slack, and restores it: a server that the thread starts later
@@ -161,7 +154,6 @@ impl<T: Copy> Pool<T> {
                 calls: 0,
                 is_dirty: false,
                 is_blocked: false,
-                counted: None,
             });
         }
         Ok(Pool {
@@ -180,7 +172,6 @@ impl<T: Copy> Pool<T> {
             last_input: Instant::now(),
             responses: Vec::new(),
             scratch: Vec::new(),
-            counted: (Vec::new(), 0),
             _timers: PreciseTimers::begin(),
         })
     }
@@ -275,24 +266,6 @@ impl<T: Copy> Pool<T> {
         Stream { connection, id }
     }
 
-    /// Like [`Pool::open_stream`], but the stream's messages are only counted, and each socket read
-    /// becomes an empty reply. The connection must be plaintext and have only counted streams.
-    pub fn open_counted_stream(&mut self, connection: usize, path: &str, tag: T) -> Stream {
-        self.counted.0.resize(FANOUT_READ_BYTES, 0);
-        let link = &mut self.links[connection];
-        link.connection.count_messages();
-        link.counted = Some(tag);
-        let id = link.connection.open_stream(&header_block(path));
-        link.pending.insert(id, Pending::Stream(tag));
-        self.mark_dirty(connection);
-        Stream { connection, id }
-    }
-
-    /// Returns the number of messages on the counted streams since the last call.
-    pub fn take_count(&mut self) -> usize {
-        std::mem::take(&mut self.counted.1)
-    }
-
     /// Queues a message on a stream, unless the stream has ended.
     pub fn send(&mut self, stream: Stream, message: &[u8]) {
         let link = &mut self.links[stream.connection];
@@ -325,10 +298,7 @@ impl<T: Copy> Pool<T> {
             let Some(event) = self.ready.pop_front() else { break };
             let index = usize::try_from(event.data.u64()).expect("the event data is an index");
             if { event.flags } != EventFlags::OUT {
-                let result = match self.links[index].counted {
-                    Some(tag) => self.count(index, tag, replies),
-                    None => self.receive(index, replies),
-                };
+                let result = self.receive(index, replies);
                 if let Some(error) = result.err().filter(|it| it.kind() != ErrorKind::WouldBlock) {
                     return Err(self.lost(index, &error));
                 }
@@ -453,13 +423,6 @@ impl<T: Copy> Pool<T> {
             self.renew_token(connection);
         }
         result
-    }
-
-    fn count(&mut self, connection: usize, tag: T, replies: &mut Vec<Reply<T>>) -> io::Result<()> {
-        let (buffer, count) = &mut self.counted;
-        *count += self.links[connection].connection.count(buffer)?;
-        replies.push(Reply { tag, connection, received: Instant::now(), result: Ok(Bytes::new()) });
-        Ok(())
     }
 
     /// Sends a request for a new token. Other calls go on with the old token meanwhile, and any

@@ -50,16 +50,12 @@ pub fn stall_watchers(mut connection: Connection, key: &str) -> io::Result<Conne
 }
 
 /// Returns the request for a watcher of one key.
-pub fn watch_of(key: String) -> WatchCreateRequest {
+fn watch_of(key: String) -> WatchCreateRequest {
     WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() }
 }
 
 /// Waits for the responses to `count` watch requests. A refusal is an error.
-pub fn await_created(
-    connection: &mut Connection,
-    count: usize,
-    buffer: &mut [u8],
-) -> io::Result<()> {
+fn await_created(connection: &mut Connection, count: usize, buffer: &mut [u8]) -> io::Result<()> {
     let mut scanner = Scanner::default();
     while scanner.tally.created < count {
         connection.flush()?;

@@ -1,9 +1,8 @@
-//! The loads of a fixed shape that the command `load`, the fixed measures and `snapshot` send
-//! through the driver. A failed call is counted, and does not end such a load.
+//! The loads of a fixed shape that the command `load` and `ringbolt-measures` send through the
+//! driver. A failed call is counted, and does not end such a load.
 
 pub mod disturbance;
 pub mod events;
-pub mod fill;
 pub mod kubernetes;
 pub mod workload;
 
@@ -111,17 +110,6 @@ struct Calls<'a> {
     /// The failed calls by their kind of error. They are not passed to the recorder, which would
     /// end the load because of them.
     errors: BTreeMap<String, Failures>,
-}
-
-/// Runs a workload until `should_continue` returns false for the elapsed time. Then waits for the
-/// calls in flight, which may include the slowest.
-pub fn run_while(
-    endpoint: &Endpoint,
-    workload: Workload,
-    shape: Shape,
-    should_continue: impl Fn(Duration) -> bool,
-) -> io::Result<Outcome> {
-    Load::new(workload, shape).run(endpoint, should_continue)
 }
 
 /// Waits for a client's thread and returns its result.

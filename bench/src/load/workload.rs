@@ -58,8 +58,6 @@ impl OwnedKey {
 
 /// Number of keys that puts and gets cycle through.
 pub const KEYS: u64 = 10_000;
-/// Number of keys that one list returns in the large-store measure.
-pub const LIST_KEYS: i64 = 10_000;
 
 /// Returns a 48-byte key. It is as long as a Kubernetes node lease key but cannot collide with one.
 pub fn key(number: u64) -> String {

@@ -48,7 +48,8 @@ pub struct Document {
     pub probes: Vec<Probe>,
     #[serde(default)]
     pub targets: Vec<Target>,
-    /// See [`Report::notes`].
+    /// Results that are text, each after the name of its measure. Only the fixed measures of
+    /// release 0.5.0 have any.
     #[serde(default)]
     pub notes: Vec<(String, String)>,
 }
@@ -156,7 +157,7 @@ impl Document {
             summary: Vec::new(),
             probes: names.into_iter().map(|name| Probe::new(name, &report.probes)).collect(),
             targets: report.targets.clone(),
-            notes: report.notes.clone(),
+            notes: Vec::new(),
         };
         document.summarized()
     }

@@ -89,6 +89,8 @@ struct PageOptions {
     #[arg(long, global = true, value_name = "FILE", help_heading = "Reports")]
     #[arg(num_args = 0..=1, default_missing_value = "-")]
     html: Option<PathBuf>,
+    #[arg(skip)]
+    is_verdict_first: bool,
 }
 
 impl Options {
@@ -101,6 +103,12 @@ impl Options {
     pub fn check(&self) -> io::Result<()> {
         self.plot.as_deref().into_iter().for_each(plot::warn_unless_svg);
         check_outputs(self.paths())
+    }
+
+    /// Chooses whether the text begins with the verdict, or ends with it.
+    pub fn with_verdict_first(mut self, is_first: bool) -> Options {
+        self.pages.is_verdict_first = is_first;
+        self
     }
 
     /// Prints the summary and the verdict, and writes the files. A failure does not stop the
@@ -157,7 +165,8 @@ impl PageOptions {
 
     fn print(&self, page: &Page, script_lines: &str, is_stdout_taken: bool) -> io::Result<()> {
         let text = |is_terminal| {
-            Screen { is_terminal, has_details: self.details, script_lines }.render(page)
+            let PageOptions { details: has_details, is_verdict_first, .. } = *self;
+            Screen { is_terminal, has_details, is_verdict_first, script_lines }.render(page)
         };
         if is_stdout_taken {
             io::stderr().write_all(text(io::stderr().is_terminal()).as_bytes())

@@ -42,8 +42,6 @@ pub struct Report {
     pub error: Option<String>,
     /// Ringbolt's targets for the figures.
     pub targets: Vec<Target>,
-    /// The results that are text, each after the name of its measure.
-    pub notes: Vec<(String, String)>,
 }
 
 /// A target of Ringbolt, and how it was met.

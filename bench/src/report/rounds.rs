@@ -29,8 +29,11 @@ const FIGURES_MAX: usize = 20;
 /// The median and the range of some values.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Spread {
+    /// The middle value.
     pub median: f64,
+    /// The lowest value.
     pub lowest: f64,
+    /// The highest value.
     pub highest: f64,
     /// The number of values.
     pub count: usize,
@@ -60,9 +63,12 @@ pub struct Row {
 /// One measure on one server, over its complete runs.
 #[derive(Serialize)]
 pub struct Cell {
+    /// The server's name in the report.
     pub server: String,
+    /// The values of its rounds.
     #[serde(flatten)]
     pub value: Spread,
+    /// The server that it is compared with.
     pub baseline: Option<String>,
     /// This server ÷ the baseline, over the rounds that both completed.
     pub ratio: Option<Spread>,

@@ -20,12 +20,14 @@ pub struct Screen<'a> {
     /// Unless the text is for a terminal, its symbols and frames are ASCII.
     pub is_terminal: bool,
     pub has_details: bool,
+    /// Whether the verdict begins the text. It usually ends it.
+    pub is_verdict_first: bool,
     /// Lines that scripts read. They are printed as they are, before the warnings.
     pub script_lines: &'a str,
 }
 
 impl Screen<'_> {
-    /// Returns the text of a page, which ends with the warnings and the verdict.
+    /// Returns the text of a page, which ends with the warnings and usually the verdict.
     pub fn render(self, page: &Page) -> String {
         let has_more = !self.has_details && !page.details.is_empty();
         let title = page.title.clone() + if has_more { "; --details shows more" } else { "" };
@@ -48,7 +50,8 @@ impl Screen<'_> {
                 + &self.all_lines(&page.warnings, "warning: ")
                 + &self.all_lines(&page.failures, "incomplete: "),
         );
-        blocks.push(self.lines(&page.verdict, ""));
+        let place = if self.is_verdict_first { 0 } else { blocks.len() };
+        blocks.insert(place, self.lines(&page.verdict, ""));
         blocks.retain(|block| !block.is_empty());
         blocks.join("\n")
     }

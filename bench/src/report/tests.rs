@@ -270,7 +270,7 @@ fn a_comparison_fits_one_screen_and_its_details_fit_its_width() {
     ] {
         let page = Page::of(&crowded(servers));
         for (is_terminal, has_details) in [(true, false), (true, true), (false, false)] {
-            let text = Screen { is_terminal, has_details, script_lines: "" }.render(&page);
+            let text = Screen { is_terminal, has_details, ..Screen::default() }.render(&page);
             assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
             assert!(has_details || text.lines().count() <= lines_max, "{text}");
             assert_eq!(text.contains("periodic call: p99"), has_details, "{text}");

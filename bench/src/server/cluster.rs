@@ -22,6 +22,7 @@ pub const PORTS_PER_MEMBER: u16 = 2;
 
 /// The size of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[expect(missing_docs, reason = "clap would show the comment of each value in the help")]
 pub enum Members {
     #[value(name = "1")]
     One,
@@ -51,7 +52,7 @@ pub struct Layout {
     pub binary: PathBuf,
     /// The start of the path of each directory that the cluster creates.
     pub directory: PathBuf,
-    /// A directory on each member's own disk, for its data. Further members use `directory`.
+    /// A directory on each member's own disk, for its data. It may be empty.
     pub disks: Vec<PathBuf>,
     /// The first of its consecutive ports.
     pub port: u16,
@@ -61,7 +62,7 @@ pub struct Layout {
     pub has_tls: bool,
     /// How each member is run.
     pub profile: Profile,
-    /// Extra flags for the initial members.
+    /// Extra flags for the members.
     pub flags: Vec<String>,
 }
 
@@ -94,14 +95,13 @@ impl Cluster {
     }
 
     /// Prepares the members without starting them.
-    pub fn new(layout: Layout) -> io::Result<Cluster> {
+    fn new(layout: Layout) -> io::Result<Cluster> {
         let pki = layout.directory.with_added_extension("pki");
         let certificates = layout.has_tls.then(|| Certificates::generate(&pki).map(Arc::new));
         let certificates = certificates.transpose()?;
         let mut cluster = Cluster { members: Vec::new(), data: Vec::new(), layout, certificates };
-        let count = cluster.layout.members;
-        for number in 0..count {
-            let mut member = cluster.prepare(number, count)?;
+        for number in 0..cluster.layout.members {
+            let mut member = cluster.prepare(number)?;
             member.flags.clone_from(&cluster.layout.flags);
             if let Some(disk) = cluster.layout.disks.get(usize::from(number)) {
                 let data = Scratch::create_for("--member-directory", disk)?;
@@ -118,15 +118,10 @@ impl Cluster {
         self.layout.profile.product == Product::Ringbolt
     }
 
-    /// Prepares another member, which can be started after a `MemberAdd` call.
-    pub fn prepare_joiner(&self) -> io::Result<Server> {
-        let count = u16::try_from(self.members.len()).expect("few members");
-        Ok(self.prepare(count, count + 1)?.with_flag("--initial-cluster-state=existing"))
-    }
-
-    fn prepare(&self, number: u16, member_count: u16) -> io::Result<Server> {
+    fn prepare(&self, number: u16) -> io::Result<Server> {
         let port = |number: u16| self.layout.port + PORTS_PER_MEMBER * number;
-        let peers = (0..member_count).map(|number| (format!("m{number}"), port(number))).collect();
+        let peers =
+            (0..self.layout.members).map(|number| (format!("m{number}"), port(number))).collect();
         let directory = self.layout.directory.with_added_extension(number.to_string());
         let server = Server::new(&self.layout.binary, &directory, port(number))?;
         let server = server.with_profile(self.layout.profile);
@@ -205,7 +200,7 @@ impl Cluster {
 
 /// Connects and makes a linearizable read with a short timeout. It succeeds only if the member has
 /// applied everything that was committed when the read began.
-pub fn connect_if_caught_up(member: &Server) -> io::Result<Connection> {
+fn connect_if_caught_up(member: &Server) -> io::Result<Connection> {
     let mut connection = member.connect()?;
     connection.set_read_timeout(MEMBER_CALL_TIME_MAX)?;
     let request = RangeRequest { key: "ready".into(), ..RangeRequest::default() };

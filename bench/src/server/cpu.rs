@@ -147,7 +147,7 @@ impl CpuTicks {
 }
 
 /// Returns the user and system CPU time of a process so far, each rounded down to 10 ms.
-pub fn of_process(id: u32) -> io::Result<Duration> {
+fn of_process(id: u32) -> io::Result<Duration> {
     let stat = inspect(id, Process::stat)?;
     Ok(Duration::from_millis((stat.utime + stat.stime) * 10))
 }

@@ -7,7 +7,6 @@ pub mod product;
 mod relay;
 pub mod scratch;
 pub mod shortage;
-pub mod volume;
 
 use std::ffi::OsString;
 use std::fs::File;
@@ -15,7 +14,7 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 use std::net::{Ipv4Addr, TcpListener};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -26,17 +25,15 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::certificates::Certificates;
-use crate::client::{Connection, Endpoint, Metrics, Target, http_get, method};
-use crate::limits::{
-    CHECKPOINT_POLL_INTERVAL, LOG_TAIL_BYTES_MAX, READY_S_MAX, RESPONSE_S_MAX, SETTLE_S,
-};
+use crate::client::{Connection, Endpoint, Target, method};
+use crate::limits::{LOG_TAIL_BYTES_MAX, READY_S_MAX};
 use product::{Fsync, Product};
 use relay::Relay;
 
 /// A quota of 64 GiB, which no measure reaches.
 pub const LARGE_QUOTA: &str = "--quota-backend-bytes=68719476736";
 
-/// A separate HTTP port is this far above the client port, and so beyond the ports of four members.
+/// A separate HTTP port is this far above the client port, and so beyond the ports of all members.
 pub const HTTP_PORT_OFFSET: u16 = 8;
 
 /// How a server is run.
@@ -50,8 +47,6 @@ pub struct Profile {
     pub has_unix_socket: bool,
     /// Whether `/metrics` and `/health` have a port of their own, by `--listen-client-http-urls`.
     pub has_http_port: bool,
-    /// Whether the server is started through the [`launcher`].
-    pub is_isolated: bool,
     /// What a relay at its peer URL adds to each round trip.
     pub peer_delay: Option<Duration>,
 }
@@ -63,7 +58,6 @@ impl Profile {
         fsync: Fsync::Safe,
         has_unix_socket: true,
         has_http_port: false,
-        is_isolated: false,
         peer_delay: None,
     };
 }
@@ -109,14 +103,14 @@ impl Server {
 
     /// Makes the server the member `name` of a cluster, instead of its only member.
     /// `initial_cluster` has the name and the client port of each member.
-    pub fn in_cluster(mut self, name: String, initial_cluster: Vec<(String, u16)>) -> Server {
+    fn in_cluster(mut self, name: String, initial_cluster: Vec<(String, u16)>) -> Server {
         (self.name, self.initial_cluster) = (name, initial_cluster);
         self
     }
 
     /// Demands mutual TLS from peers and TCP clients, if there are certificates. The Unix socket
     /// stays plaintext.
-    pub fn with_certificates(mut self, certificates: Option<Arc<Certificates>>) -> Server {
+    fn with_certificates(mut self, certificates: Option<Arc<Certificates>>) -> Server {
         self.certificates = certificates;
         self
     }
@@ -127,7 +121,7 @@ impl Server {
     }
 
     /// Returns the URL that other members connect to.
-    pub fn peer_url(&self) -> String {
+    fn peer_url(&self) -> String {
         self.url(self.port + 1)
     }
 
@@ -138,7 +132,7 @@ impl Server {
     }
 
     /// Replaces the default profile.
-    pub fn with_profile(mut self, profile: Profile) -> Server {
+    fn with_profile(mut self, profile: Profile) -> Server {
         self.profile = profile;
         self
     }
@@ -153,11 +147,6 @@ impl Server {
     pub fn set_binary(&mut self, binary: &Path) -> io::Result<()> {
         self.binary = locate(binary)?;
         Ok(())
-    }
-
-    /// Returns the absolute path of the binary.
-    pub fn binary(&self) -> &Path {
-        &self.binary
     }
 
     /// Returns the directory that holds its log, its socket and its data directory `data`.
@@ -194,7 +183,7 @@ impl Server {
 
     /// Starts the process without waiting for it to become ready.
     pub fn spawn(&mut self) -> io::Result<()> {
-        let Profile { product, fsync, is_isolated, peer_delay, .. } = self.profile;
+        let Profile { product, fsync, peer_delay, .. } = self.profile;
         if let (Some(delay), None) = (peer_delay, &self.relay) {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port + 1))?;
             self.relay = Some(Relay::start(listener, self.peer_listen_port(), delay)?);
@@ -206,8 +195,7 @@ impl Server {
         } else {
             self.etcd_flags()
         };
-        let mut command =
-            if is_isolated { launcher::command(&self.binary) } else { Command::new(&self.binary) };
+        let mut command = launcher::command(&self.binary);
         command.args(network).args(product.storage_flags(&data, fsync)).args(&self.flags);
         let log = File::create(self.directory.join("log"))?;
         self.child = Some(command.stdout(Stdio::null()).stderr(log).spawn()?);
@@ -292,7 +280,7 @@ impl Server {
     }
 
     /// Returns true if the process was started and has not exited.
-    pub fn is_running(&mut self) -> bool {
+    fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
@@ -336,17 +324,6 @@ impl Server {
         Ok(bytes)
     }
 
-    /// Waits until the server's disk usage stops shrinking.
-    pub fn settle(&self) -> io::Result<()> {
-        loop {
-            let before = self.disk_bytes()?;
-            std::thread::sleep(Duration::from_secs(1));
-            if self.disk_bytes()? >= before {
-                return Ok(());
-            }
-        }
-    }
-
     /// Returns the file name of the newest checkpoint, and whether another is being written.
     pub fn checkpoints(&self) -> io::Result<(Option<OsString>, bool)> {
         let (mut newest, mut is_writing) = (None, false);
@@ -361,31 +338,8 @@ impl Server {
         Ok((newest, is_writing))
     }
 
-    /// Waits until no checkpoint is being written, and returns the file name of the newest.
-    pub fn wait_for_checkpoint(&self) -> io::Result<Option<OsString>> {
-        loop {
-            if let (newest, false) = self.checkpoints()? {
-                return Ok(newest);
-            }
-            std::thread::sleep(CHECKPOINT_POLL_INTERVAL);
-        }
-    }
-
-    /// Returns the number of WAL syncs that `/metrics` reports.
-    pub fn wal_syncs(&self) -> io::Result<f64> {
-        self.metric("etcd_disk_wal_fsync_duration_seconds_count")
-    }
-
-    /// Returns a value from `/metrics`. `series` is the metric's name with its labels.
-    pub fn metric(&self, series: &str) -> io::Result<f64> {
-        let text = http_get(&self.http(), "/metrics", Duration::from_secs(RESPONSE_S_MAX))?;
-        Metrics::parse(&text)
-            .number(series)
-            .ok_or_else(|| io::Error::other(format!("/metrics has no {series}")))
-    }
-
     /// Describes the process status and the end of its log, for an error message.
-    pub fn status_and_log_tail(&mut self) -> String {
+    fn status_and_log_tail(&mut self) -> String {
         let ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
         let mut text = ended.map_or("the server is running".to_owned(), |status| {
             format!("the server exited: {status}")
@@ -401,7 +355,7 @@ impl Server {
     }
 
     /// Returns the last ten log lines, for an error message.
-    pub fn log_tail(&self) -> String {
+    fn log_tail(&self) -> String {
         let mut log = Vec::new();
         let read = File::open(self.directory.join("log")).and_then(|mut file| {
             file.seek(SeekFrom::Start(file.metadata()?.len().saturating_sub(LOG_TAIL_BYTES_MAX)))?;
@@ -424,23 +378,6 @@ impl Server {
     pub fn stored_bytes(&self) -> io::Result<u64> {
         let io = inspect(self.id(), Process::io)?;
         Ok(io.write_bytes.saturating_sub(io.cancelled_write_bytes))
-    }
-
-    /// Waits until the server has written nothing for a second, but at most `SETTLE_S`.
-    pub fn wait_until_writes_stop(&self) -> io::Result<()> {
-        for _ in 0..SETTLE_S {
-            let before = self.written_bytes()?;
-            std::thread::sleep(Duration::from_secs(1));
-            if self.written_bytes()? == before {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns the user and system CPU time so far, each rounded down to 10 ms.
-    pub fn cpu(&self) -> io::Result<Duration> {
-        cpu::of_process(self.id())
     }
 }
 

@@ -9,6 +9,7 @@ const SQLITE_OPTIONS: &str =
 
 /// A server of the etcd API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[expect(missing_docs, reason = "clap would show the comment of each value in the help")]
 pub enum Product {
     Etcd,
     Kine,
@@ -17,6 +18,7 @@ pub enum Product {
 
 /// What an acknowledged write survives, by Ringbolt's names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[expect(missing_docs, reason = "clap would show the comment of each value in the help")]
 pub enum Fsync {
     Safe,
     #[value(name = "unsafe-no-fsync")]

@@ -23,6 +23,7 @@ use crate::report::jobs::{ELECTIONS, figure_name};
 use crate::report::model::{Better, Figure, Run};
 use crate::values::{self, Kind};
 use jobs::Job;
+pub use quiet::QuietClient;
 use store::Store;
 
 /// The keys of the store at a scale of 1.
@@ -88,7 +89,7 @@ pub fn run(options: &Options, target: &Target) -> Run {
         ("scale", options.scale.to_string()),
         (values::PARAMETER, options.values.to_string()),
         ("duration", duration_text(options.duration)),
-        ("rate", quiet::CALLS_PER_S.to_string()),
+        ("rate", QuietClient::CALLS_PER_S.to_string()),
     ];
     run.parameters = parameters.map(|(name, value)| (name.to_owned(), value)).into();
     keys.remove(&target, &mut run);
@@ -139,7 +140,9 @@ fn measure(
     let (term, passes) = (members::term(target)?, members::Passes::scrape(target));
     let first = target.only(target.endpoint(0));
     let work = || job.run(store, prepared.revision, time);
-    let mut window = quiet::beside(&first, &store.prefix, job.aftermath(time), work)?;
+    let (prefix, calls_per_s) = (&store.prefix, QuietClient::CALLS_PER_S);
+    let client = QuietClient { target: &first, prefix, calls_per_s };
+    let mut window = client.beside(job.aftermath(time), work)?;
     let elections = float(members::term(target)?.saturating_sub(term));
     window.figures.push(Figure::new(ELECTIONS, "", elections, Better::Lower));
     window.figures.extend(members::Passes::scrape(target).longest_since(&passes));

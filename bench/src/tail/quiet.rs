@@ -18,43 +18,52 @@ use crate::report::model::{Better, Failures, Figure, Run};
 use crate::report::text::MICROSECONDS;
 use crate::values::random;
 
-/// The puts and the gets together.
-pub const CALLS_PER_S: u32 = 500;
 const KEYS: u64 = 100;
 const PUT: usize = 0;
 const GET: usize = 1;
 const JOB: usize = 2;
 
-struct Calls<'a> {
-    prefix: &'a str,
+/// A client that sends little, and whose latency shows how much other work disturbs it.
+#[derive(Clone, Copy)]
+pub struct QuietClient<'a> {
+    /// The server.
+    pub target: &'a Target,
+    /// The beginning of the client's keys.
+    pub prefix: &'a str,
+    /// The puts and the gets together.
+    pub calls_per_s: u32,
 }
 
-/// Measures the calls that are due during `job` and its `aftermath`. A job that the server answers
-/// with an error has no duration, and counts as a failed operation.
-pub fn beside(
-    target: &Target,
-    prefix: &str,
-    aftermath: Duration,
-    job: impl FnOnce() -> io::Result<()> + Send,
-) -> io::Result<Run> {
-    std::thread::scope(|scope| {
-        result_of(scope.spawn(|| {
-            // If real-time scheduling is refused, the report warns of calls that were sent late.
-            set_scheduling("--fifo", "1");
-            measure(target, prefix, aftermath, job)
-        }))
-    })
+impl QuietClient<'_> {
+    /// The usual value of `calls_per_s`.
+    pub const CALLS_PER_S: u32 = 500;
+
+    /// Measures the calls that are due during `job` and its `aftermath`. The first operation of the
+    /// run is the puts. A job that ends with an error has no duration, and counts as a failed
+    /// operation.
+    pub fn beside(
+        self,
+        aftermath: Duration,
+        job: impl FnOnce() -> io::Result<()> + Send,
+    ) -> io::Result<Run> {
+        std::thread::scope(|scope| {
+            result_of(scope.spawn(|| {
+                // If real-time scheduling is refused, the report warns of calls sent late.
+                set_scheduling("--fifo", "1");
+                measure(self, aftermath, job)
+            }))
+        })
+    }
 }
 
 fn measure(
-    target: &Target,
-    prefix: &str,
+    mut client: QuietClient,
     aftermath: Duration,
     job: impl FnOnce() -> io::Result<()> + Send,
 ) -> io::Result<Run> {
-    let (mut pool, mut calls) = (Pool::open(target, 1)?, Calls { prefix });
-    let pacing = Pacing { rate: Some(CALLS_PER_S), ..Pacing::closed(1, TAIL_QUIET_CALLS_MAX) };
-    let mut window = Loop::begin(&mut pool, &mut calls, pacing);
+    let (mut pool, rate) = (Pool::open(client.target, 1)?, Some(client.calls_per_s));
+    let pacing = Pacing { rate, ..Pacing::closed(1, TAIL_QUIET_CALLS_MAX) };
+    let mut window = Loop::begin(&mut pool, &mut client, pacing);
     let timed = || {
         set_scheduling("--idle", "0");
         let begin = Instant::now();
@@ -87,7 +96,7 @@ fn measure(
     Ok(run)
 }
 
-impl Requests for Calls<'_> {
+impl Requests for QuietClient<'_> {
     fn operations(&self) -> &'static [&'static str] {
         &["put", "get", "job"]
     }

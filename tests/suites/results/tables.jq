@@ -92,12 +92,8 @@ def jobs:
     | ["`\($job)`", (figure("\($job): put p99"; 1e3) | pair),
         (if $job | IN("quiet", "watchers") then "-", "-" else figure("\($job): duration"; 1e6) | pair end)];
 
-# The trials of a failover are figures of one round.
 def failover($title; $fault):
-    [figure("failover, leader \($fault): ms without a write, \("median", "shortest", "longest")"; 1)] as [$median, $shortest, $longest]
-    | def spread($name): {server: $name, median: ($median | server($name).median),
-        lowest: ($shortest | server($name).median), highest: ($longest | server($name).median)};
-    [$title + ": ms without a write", ({better: "lower", servers: [spread("etcd", "Ringbolt")]} | pair)];
+    [$title + ": ms without a write", (figure("failover, leader \($fault): without a write"; 1) | pair)];
 
 def failovers:
     failover("leader killed"; "killed"), failover("leader shut down"; "stopped by SIGTERM"), failover("leader frozen"; "frozen");

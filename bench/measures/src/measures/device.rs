@@ -11,54 +11,41 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use ringbolt_bench::{Figure, KEYS, Load, Request, Shape, VALUE_BYTES, float, sync_file_system};
 use rustix::fs::{major, minor};
 
-use super::{FAILED, Subject};
-use crate::driver::float;
-use crate::load::Load;
-use crate::load::workload::{KEYS, Workload};
-use crate::measures::interference::FOREGROUND;
-use crate::measures::results::{cost, plain};
-use crate::report::model::Figure;
-use crate::server::scratch::sync_file_system;
+use super::{FAILED, Subject, mebibytes};
+use crate::member::wait_until_writes_stop;
+use crate::targets::{Quantity, cost, plain};
 
-/// Measures with full durability.
-pub fn safe(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    measure(subject, &[])
-}
+pub const BY_PROCESS: Quantity = cost("per put, by the process", "");
+pub const ON_DEVICE: Quantity = cost("per put, on the whole device", "");
+pub const DIRECTORY: Quantity = cost("directory", "MiB");
 
-/// Measures with the flag that both servers have for skipping syncs.
-pub fn without_fsync(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    measure(subject, &["--unsafe-no-fsync"])
-}
-
-fn measure(subject: Subject<'_>, flags: &[&str]) -> io::Result<Vec<Figure>> {
-    let directory = &subject.setup.directory;
-    let device_before = Counters::of(directory);
-    subject.with_cluster(flags, |cluster| {
-        let server = &cluster.members[0];
-        let at_start = server.stored_bytes()?;
-        let mut load = Load { calls_max: KEYS, ..Load::new(Workload::Put, FOREGROUND) };
-        let outcome = load.run(&server.tcp(), |_| true)?;
-        subject.warn(outcome.failure());
-        server.wait_until_writes_stop()?;
-        let process = server.stored_bytes()?;
-        sync_file_system(directory)?;
-        let device = Counters::since(device_before, directory).map(|it| it.written_bytes);
-        let per_put = |bytes: u64| float(bytes / 1024) * 1024.0 / float(outcome.latency_us.len());
-        let mebibytes = |bytes: u64| float(bytes / 1024) / 1024.0;
-        let mut figures = vec![plain("per put, by the process", per_put(process))];
-        figures.extend(device.map(|bytes| plain("per put, on the whole device", per_put(bytes))));
-        figures.extend([
-            plain("MiB of that before the first put", mebibytes(at_start)),
-            cost("directory", "MiB", mebibytes(server.disk_bytes()?)),
-            plain(FAILED, float(outcome.failed)),
-        ]);
-        Ok(figures)
-    })
+/// Measures one put to each of 10 000 keys.
+pub fn measure(subject: &mut Subject) -> io::Result<Vec<Figure>> {
+    let server = subject.server();
+    let at_start = server.stored_bytes()?;
+    let shape = Shape { connections: 1, streams: 1, value_bytes: VALUE_BYTES };
+    let mut load = Load { calls_max: KEYS, ..Load::new(Request::Put, shape) };
+    let outcome = load.run(&server.tcp(), |_| true)?;
+    outcome.failure().inspect(|reason| eprintln!("warning: {reason}"));
+    wait_until_writes_stop(server)?;
+    let process = server.stored_bytes()?;
+    sync_file_system(subject.directory)?;
+    let device = Counters::since(subject.device_at_start, subject.directory);
+    let per_put = |bytes: u64| float(bytes) / float(outcome.latency_us.len());
+    Ok(vec![
+        BY_PROCESS.of(per_put(process)),
+        ON_DEVICE.of(device.map_or(f64::NAN, |device| per_put(device.written_bytes))),
+        plain("MiB of that before the first put").of(mebibytes(at_start)),
+        DIRECTORY.of(mebibytes(server.disk_bytes()?)),
+        FAILED.of(float(outcome.failed)),
+    ])
 }
 
 /// The work of a block device. Source: the kernel's Documentation/block/stat.rst.
+#[derive(Clone, Copy)]
 pub struct Counters {
     /// Bytes read.
     pub read_bytes: u64,

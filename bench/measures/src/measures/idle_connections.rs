@@ -6,42 +6,38 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use ringbolt_bench::{Connection, Endpoint, Figure, Server, request_watch};
 use ringbolt_proto::etcdserverpb::WatchCreateRequest;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::OwnedFd;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::client::{Connection, Endpoint};
-use crate::driver::messages::request_watch;
-use crate::limits::{OTHER_OPEN_FILES_MAX, SETTLE_S};
-use crate::measures::interference::{BASELINE_S, baseline_latency, slowdown};
-use crate::measures::megabytes;
-use crate::measures::results::{Note, cost, plain};
-use crate::measures::slow_lists::NOT_MEASURED;
-use crate::report::model::Figure;
-use crate::server::Server;
+use super::{RESIDENT, Subject, disturbance, megabytes};
+use crate::limits::OTHER_OPEN_FILES_MAX;
+use crate::member::wait_until_writes_stop;
+use crate::targets::plain;
 
 /// Number of loopback source addresses. Using several avoids running out of ephemeral ports.
 const SOURCE_ADDRESSES: u8 = 8;
 
-/// Starts the server, opens the connections and measures. Half of them use TCP and half a Unix
-/// socket, and each watches its own key.
-///
-/// The inner `Err` is a note for the report if the open-file limit is too low to measure.
-pub fn measure(server: &mut Server, connections: usize) -> io::Result<Result<Vec<Figure>, Note>> {
-    if let Err(reason) = raise_file_limit(connections) {
-        return Ok(Err((format!("{connections} idle connections, a watcher each"), reason)));
+/// Opens the connections and measures. Half of them use TCP and half a Unix socket, and each
+/// watches its own key. There are no figures if the open-file limit is too low.
+pub fn measure(subject: &mut Subject) -> io::Result<Vec<Figure>> {
+    let connections = subject.options.connections as usize;
+    if let Err(advice) = raise_file_limit(connections) {
+        eprintln!("warning: {advice}");
+        return Ok(Vec::new());
     }
-    // The server inherits the raised open-file limit.
-    server.start()?;
-    // Wait until the server has created its first WAL segments.
-    std::thread::sleep(Duration::from_secs(SETTLE_S));
-    let endpoint = server.unix();
-    let mut baseline = baseline_latency(&endpoint, BASELINE_S)?;
+    // A new process inherits the raised limit.
+    subject.server_mut().stop()?;
+    subject.server_mut().start()?;
+    let server = subject.server();
+    wait_until_writes_stop(server)?;
+    let mut quiet = subject.puts_alone()?;
     let began = Instant::now();
     let clients = connect(server, connections)?;
     let took = began.elapsed().as_secs_f64();
-    let during = baseline_latency(&endpoint, BASELINE_S)?;
+    let during = subject.puts_alone()?;
     let resident = server.resident_bytes()?;
     let closed = count_readable(&clients)?;
     if closed > 0 {
@@ -51,23 +47,14 @@ pub fn measure(server: &mut Server, connections: usize) -> io::Result<Result<Vec
     }
     drop(clients);
     std::thread::sleep(Duration::from_secs(1));
-    baseline += baseline_latency(&endpoint, BASELINE_S)?;
-    Ok(Ok(vec![
-        cost("idle connections, a watcher each: resident", "MB", megabytes(resident)),
-        plain("idle connections, a watcher each: s to connect them", took),
-        plain(
-            "idle connections, a watcher each: put p50 ÷ baseline",
-            slowdown(0.5, &baseline, &during),
-        ),
-        plain(
-            "idle connections, a watcher each: put p99 ÷ baseline",
-            slowdown(0.99, &baseline, &during),
-        ),
-    ]))
+    quiet += subject.puts_alone()?;
+    let mut figures = vec![RESIDENT.of(megabytes(resident)), plain("s to connect them").of(took)];
+    figures.extend(disturbance(&quiet, &during));
+    Ok(figures)
 }
 
 /// Raises this process's open-file limit enough for `connections`.
-pub fn raise_file_limit(connections: usize) -> Result<(), String> {
+fn raise_file_limit(connections: usize) -> Result<(), String> {
     let needed =
         u64::try_from(connections).unwrap_or(u64::MAX).saturating_add(OTHER_OPEN_FILES_MAX);
     let limit = getrlimit(Resource::Nofile);
@@ -81,9 +68,9 @@ pub fn raise_file_limit(connections: usize) -> Result<(), String> {
 
 fn file_limit_advice(needed: u64, hard: u64, error: &dyn std::fmt::Display) -> String {
     format!(
-        "{NOT_MEASURED}: {needed} open files are needed, the hard limit is {hard} ({error}); allow \
-         them with `sudo prlimit --pid $$ --nofile={needed}:{needed}` and measure again from this \
-         shell, or take fewer with `--connections {}`",
+        "the idle connections need {needed} open files, and the hard limit is {hard} ({error}); \
+         allow them with `sudo prlimit --pid $$ --nofile={needed}:{needed}` and measure again from \
+         this shell, or take fewer with `--connections {}`",
         hard.saturating_sub(OTHER_OPEN_FILES_MAX)
     )
 }
@@ -100,7 +87,7 @@ fn connect(server: &Server, connections: usize) -> io::Result<Vec<OwnedFd>> {
 }
 
 /// Connects the client with this index: over TCP if it is even, else over the Unix socket.
-pub fn dial(server: &Server, index: usize) -> io::Result<Connection> {
+fn dial(server: &Server, index: usize) -> io::Result<Connection> {
     match server.tcp() {
         Endpoint::Tcp(address) if index.is_multiple_of(2) => {
             Connection::open_from(source(index / 2), &address)

@@ -1,240 +1,142 @@
-//! The fixed measures of `compare`: loads and faults of a fixed shape on etcd and Ringbolt, whose
-//! `results` are checked against `targets`.
-//!
-//! `one_member`, `cluster` and `security` each run one kind of `setup`. The measures in
-//! `on_request` run only if `--only` names them. This file has the basic loads of one member.
-
-mod auth;
-pub mod cluster;
-mod fanout;
-mod idle_connections;
-pub mod interference;
-mod on_request;
-pub mod one_member;
-mod restart;
-pub mod results;
-pub mod security;
-pub mod setup;
-mod slow_lists;
-pub mod targets;
+//! The basic loads of one member: puts, updates, gets and watch events.
 
 use std::io;
-use std::path::Path;
-use std::time::Duration;
 
-use hdrhistogram::Histogram;
+use ringbolt_bench::{
+    BUSIEST, Endpoint, Figure, KEYS, Load, Outcome, Request, Server, Shape, VALUE_BYTES,
+    durable_ping_pong, durable_writes, key, ping_pong, put, random,
+};
 
-use crate::client::Endpoint;
-use crate::driver::float;
-use crate::load::workload::Workload;
-use crate::load::{Load, Shape, VALUE_BYTES};
-use crate::measures::results::{cost, rate};
-use crate::probe;
-use crate::report::model::{BUSIEST, Figure};
-use crate::server::Server;
-use crate::server::cpu::Stopwatch;
-use fanout::Fanout;
+use super::{CPU, P50, P99, P999, RATE, Subject, at, run_workload};
+use crate::fill::put_each;
+use crate::member::wait_until_writes_stop;
+use crate::targets::{Quantity, cost, gain};
 
-/// Size of a typical Kubernetes pod object.
-pub const POD_BYTES: usize = 10_000;
-const STEADY: Shape = Shape { connections: 1, streams: 100, value_bytes: VALUE_BYTES };
+/// What the server adds to the latency of the bare socket and disk.
+pub const OVER_PROBES: Quantity = cost("p50 over the raw probes", "µs");
+pub const UNIX_OVER_TCP: Quantity = gain("Unix ÷ TCP", "");
+pub const EVENT_P50: Quantity = P50.at("each watcher");
+pub const EVENT_P99: Quantity = P99.at("each watcher");
 
-/// A workload with its concurrency and socket type.
-pub struct Measure {
-    /// The name in the report, which `--only` matches against.
-    pub name: &'static str,
-    operation: Operation,
-    socket: SocketKind,
-    /// The probe that gives the hardware's lower bound for this latency.
-    raw: RawProbe,
-}
+type Socket = fn(&Server) -> Endpoint;
 
-/// The raw probes to subtract from a measure's median latency.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum RawProbe {
-    None,
-    Ping,
-    WriteAndPing,
-}
-
-#[derive(Clone, Copy)]
-enum Operation {
-    Load {
-        workload: Workload,
-        connections: usize,
-        streams: usize,
-    },
-    /// Puts at this rate per second, so that both servers' tails are at the same load.
-    SteadyPuts(u32),
-    Fanout(Fanout),
-}
-
-#[derive(Clone, Copy)]
-enum SocketKind {
-    Tcp,
-    Unix,
-}
-
-const fn load(
-    name: &'static str,
-    workload: Workload,
+/// Measures a closed loop with `streams` calls in flight on each connection.
+pub fn closed(
+    subject: &Subject,
+    request: Request,
+    socket: Socket,
     connections: usize,
     streams: usize,
-    socket: SocketKind,
-) -> Measure {
-    Measure {
-        name,
-        operation: Operation::Load { workload, connections, streams },
-        socket,
-        raw: RawProbe::None,
-    }
+) -> io::Result<Vec<Figure>> {
+    prepare(subject)?;
+    Ok(send(subject, socket, Load::new(request, shape(connections, streams)), "")?.1)
 }
 
-const fn with_probe(raw: RawProbe, measure: Measure) -> Measure {
-    Measure { raw, ..measure }
+/// Measures puts at a set rate, so that both servers' tails are at the same load.
+pub fn steady(subject: &Subject, per_second: u32) -> io::Result<Vec<Figure>> {
+    prepare(subject)?;
+    let load = Load { per_second: Some(per_second), ..Load::new(Request::Put, shape(1, 100)) };
+    Ok(send(subject, Server::tcp, load, "")?.1)
 }
 
-const fn fan_out(
-    name: &'static str,
-    watchers: usize,
+/// Measures the same closed loop over TCP and over the Unix socket.
+pub fn on_both_sockets(
+    subject: &Subject,
+    request: Request,
     connections: usize,
-    has_streams: bool,
-) -> Measure {
-    let operation = Operation::Fanout(Fanout { watchers, connections, has_streams });
-    Measure { name, operation, socket: SocketKind::Unix, raw: RawProbe::None }
-}
-
-/// Measures with full durability on both servers. One client shows latency, many show throughput.
-pub const SAFE: &[Measure] = &[
-    load("put, 1 client, TCP", Workload::Put, 1, 1, SocketKind::Tcp),
-    with_probe(
-        RawProbe::WriteAndPing,
-        load("put, 1 client, Unix", Workload::Put, 1, 1, SocketKind::Unix),
-    ),
-    Measure {
-        name: "put at 1000/s, TCP",
-        operation: Operation::SteadyPuts(1000),
-        socket: SocketKind::Tcp,
-        raw: RawProbe::None,
-    },
-    load("put, 100 × 1, TCP", Workload::Put, 100, 1, SocketKind::Tcp),
-    load("put, 8 × 125, TCP", Workload::Put, 8, 125, SocketKind::Tcp),
-    load("put, 64 × 1, TCP", Workload::Put, 64, 1, SocketKind::Tcp),
-    load("put, 64 × 1, Unix", Workload::Put, 64, 1, SocketKind::Unix),
-    load("update, 100 × 1, TCP", Workload::Update, 100, 1, SocketKind::Tcp),
-    load("get, 1 client, Unix", Workload::Get, 1, 1, SocketKind::Unix),
-    load("get, 100 × 1, TCP", Workload::Get, 100, 1, SocketKind::Tcp),
-    load("get, 64 × 1, TCP", Workload::Get, 64, 1, SocketKind::Tcp),
-    load("get, 64 × 1, Unix", Workload::Get, 64, 1, SocketKind::Unix),
-    fan_out("event, 1 watcher", 1, 1, false),
-    fan_out("event, 1000 watchers on 10", 1000, 10, false),
-    fan_out("event, 1000 streams on 10", 1000, 10, true),
-    fan_out("event, 10000 watchers on 50", 10_000, 50, false),
-];
-
-/// Measures that compare Ringbolt's `--fsync=memory` with etcd's `--unsafe-no-fsync`.
-pub const VOLATILE: &[Measure] = &[with_probe(
-    RawProbe::Ping,
-    load(
-        "put, memory ÷ etcd --unsafe-no-fsync, 1 client, Unix",
-        Workload::Put,
-        1,
-        1,
-        SocketKind::Unix,
-    ),
-)];
-
-impl Measure {
-    /// Runs the measure once and returns its figures. The raw probes run in
-    /// `directory` right before and after it.
-    pub fn take(&self, server: &Server, seconds: u64, directory: &Path) -> io::Result<Vec<Figure>> {
-        let before = self.raw.medians_us(directory)?;
-        let mut figures = self.take_without_probes(server, seconds)?;
-        let p50 = figures.iter().find(|it| it.name == "p50").map_or(f64::NAN, |p50| p50.value);
-        for ((name, before), (_, after)) in before.into_iter().zip(self.raw.medians_us(directory)?)
-        {
-            figures.insert(1, cost(name, "µs", p50 - f64::midpoint(before, after)));
-        }
-        Ok(figures)
-    }
-
-    fn take_without_probes(&self, server: &Server, seconds: u64) -> io::Result<Vec<Figure>> {
-        let endpoint = match self.socket {
-            SocketKind::Tcp => server.tcp(),
-            SocketKind::Unix => server.unix(),
-        };
-        match self.operation {
-            Operation::Load { workload, connections, streams } => {
-                let shape = Shape { connections, streams, value_bytes: VALUE_BYTES };
-                self.load(server, &endpoint, Load::new(workload, shape), seconds)
-            }
-            Operation::SteadyPuts(rate) => {
-                let load = Load { per_second: Some(rate), ..Load::new(Workload::Put, STEADY) };
-                self.load(server, &endpoint, load, seconds)
-            }
-            Operation::Fanout(fanout) => event(&endpoint, fanout, seconds),
-        }
-    }
-
-    fn load(
-        &self,
-        server: &Server,
-        endpoint: &Endpoint,
-        mut load: Load,
-        seconds: u64,
-    ) -> io::Result<Vec<Figure>> {
-        let stopwatch = Stopwatch::start([server.id()])?;
-        let outcome = load.run(endpoint, |ran| ran.as_secs() < seconds)?;
-        if outcome.failed > 0 {
-            let reason = outcome.first_error.as_deref().unwrap_or("no reason given");
-            let text = format!("{}: {} calls failed: {reason}", self.name, outcome.failed);
-            return Err(io::Error::other(text));
-        }
-        let cpu = stopwatch.read()?;
-        let mut figures = quantiles(&outcome.latency_us);
-        if load.shape.connections > 1 {
-            figures.insert(0, rate(outcome.per_second()));
-        }
-        figures.push(cost("server CPU", "µs/call", outcome.us_per_call(cpu.all)));
-        figures.push(cost(BUSIEST, "µs/call", outcome.us_per_call(cpu.busiest())));
-        Ok(figures)
-    }
-}
-
-impl RawProbe {
-    /// Returns the probes' median latencies, each with the name of the figure that subtracts it.
-    fn medians_us(self, directory: &Path) -> io::Result<Vec<(&'static str, f64)>> {
-        let median = |probe: Histogram<u64>| float(probe.value_at_quantile(0.5));
-        let added = "p50 over the raw probes,";
-        Ok(match self {
-            RawProbe::None => Vec::new(),
-            RawProbe::Ping => vec![(added, median(probe::ping_pong()?))],
-            RawProbe::WriteAndPing => {
-                let write = median(probe::durable_writes(directory)?);
-                let both = median(probe::durable_ping_pong(directory)?);
-                vec![
-                    ("p50 over a raw round trip with a durable write,", both),
-                    (added, write + median(probe::ping_pong()?)),
-                ]
-            }
-        })
-    }
-}
-
-fn event(endpoint: &Endpoint, fanout: Fanout, seconds: u64) -> io::Result<Vec<Figure>> {
-    let latencies = fanout::run(endpoint, fanout, Duration::from_secs(seconds))?;
-    let mut figures = quantiles(&latencies);
-    // Drop p99.9: with so few puts it would just be the slowest one.
-    figures.truncate(2);
+) -> io::Result<Vec<Figure>> {
+    prepare(subject)?;
+    let load = || Load::new(request, shape(connections, 1));
+    let (tcp, mut figures) = send(subject, Server::tcp, load(), "TCP")?;
+    wait_until_writes_stop(subject.server())?;
+    let (unix, more) = send(subject, Server::unix, load(), "Unix")?;
+    figures.extend(more);
+    figures.push(UNIX_OVER_TCP.of(unix.per_second() / tcp.per_second()));
     Ok(figures)
 }
 
-fn quantiles(latencies: &Histogram<u64>) -> Vec<Figure> {
-    let at = |quantile: f64| float(latencies.value_at_quantile(quantile));
-    vec![cost("p50", "µs", at(0.5)), cost("p99", "µs", at(0.99)), cost("p99.9", "µs", at(0.999))]
+/// Measures one client's puts, and subtracts the raw times of a durable write and a round trip.
+pub fn over_durable_probes(subject: &mut Subject) -> io::Result<Vec<Figure>> {
+    let (directory, together) =
+        (subject.directory, "p50 over a raw round trip with a durable write");
+    over_probes(subject, [OVER_PROBES, cost(together, "µs")], || {
+        let apart = at(&durable_writes(directory)?, 0.5) + at(&ping_pong()?, 0.5);
+        Ok([apart, at(&durable_ping_pong(directory)?, 0.5)])
+    })
 }
 
-/// Converts bytes to decimal megabytes.
-pub fn megabytes(bytes: u64) -> f64 {
-    float(bytes / 1000) / 1000.0
+/// Measures one client's puts, and subtracts the raw time of a round trip.
+pub fn over_ping(subject: &mut Subject) -> io::Result<Vec<Figure>> {
+    over_probes(subject, [OVER_PROBES], || Ok([at(&ping_pong()?, 0.5)]))
+}
+
+/// The probes run right before and after the puts, because the machine's speed varies.
+fn over_probes<const N: usize>(
+    subject: &Subject,
+    quantities: [Quantity; N],
+    probes_us: impl Fn() -> io::Result<[f64; N]>,
+) -> io::Result<Vec<Figure>> {
+    prepare(subject)?;
+    let before = probes_us()?;
+    let (outcome, mut figures) =
+        send(subject, Server::unix, Load::new(Request::Put, shape(1, 1)), "")?;
+    for ((quantity, before), after) in quantities.into_iter().zip(before).zip(probes_us()?) {
+        figures.push(quantity.of(at(&outcome.latency_us, 0.5) - before.midpoint(after)));
+    }
+    Ok(figures)
+}
+
+/// Measures the time from a put to the event of each of its watchers.
+pub fn events(
+    subject: &Subject,
+    connections: u32,
+    streams: u32,
+    watchers_per_stream: u32,
+    puts_per_s: u32,
+) -> io::Result<Vec<Figure>> {
+    wait_until_writes_stop(subject.server())?;
+    let line = format!(
+        "watch-latency --conns={connections} --streams={streams} --rate={puts_per_s} \
+         --watchers-per-stream={watchers_per_stream} --val-size={VALUE_BYTES} --duration={}s",
+        subject.options.seconds
+    );
+    let run = run_workload(&line, &subject.cluster.target(subject.leader, Server::unix))?;
+    let events = &run.operations[0].latency_us;
+    Ok(vec![EVENT_P50.of(at(events, 0.5)), EVENT_P99.of(at(events, 0.99))])
+}
+
+fn shape(connections: usize, streams: usize) -> Shape {
+    Shape { connections, streams, value_bytes: VALUE_BYTES }
+}
+
+/// Writes the keys that the gets read, and lets the server prepare its first WAL segments.
+fn prepare(subject: &Subject) -> io::Result<()> {
+    put_each(subject.server(), KEYS, VALUE_BYTES, |number| put(key(number), &random(VALUE_BYTES)))?;
+    wait_until_writes_stop(subject.server())
+}
+
+/// Runs a load for `--seconds`, and returns its figures as those of `part`. No call may fail.
+fn send(
+    subject: &Subject,
+    socket: Socket,
+    mut load: Load,
+    part: &'static str,
+) -> io::Result<(Outcome, Vec<Figure>)> {
+    let (stopwatch, watched) = (subject.cluster.stopwatch()?, subject.stalls.window());
+    let outcome = load.run(&socket(subject.server()), |ran| ran < subject.options.time())?;
+    let cpu = stopwatch.read()?;
+    drop(watched);
+    if let Some(reason) = outcome.failure() {
+        return Err(io::Error::other(reason));
+    }
+    let rate = (load.shape.connections > 1).then(|| (RATE, outcome.per_second()));
+    let others = [
+        (P50, at(&outcome.latency_us, 0.5)),
+        (P99, at(&outcome.latency_us, 0.99)),
+        (P999, at(&outcome.latency_us, 0.999)),
+        (CPU, outcome.us_per_call(cpu.all)),
+        (cost(BUSIEST, "µs/call"), outcome.us_per_call(cpu.busiest())),
+    ];
+    let figures = rate.into_iter().chain(others).map(|(it, value)| it.at(part).of(value));
+    Ok((outcome, figures.collect()))
 }

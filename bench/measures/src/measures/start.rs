@@ -12,99 +12,71 @@ use std::path::Path;
 
 use bytes::Bytes;
 use prost::Message;
-use ringbolt_proto::etcdserverpb::request_op::Request;
+use ringbolt_bench::{
+    Figure, Kind, PREFIX, Server, compare_and_put, current_revision, key, method, put, random,
+    sync_file_system,
+};
 use ringbolt_proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+    CompactionRequest, CompactionResponse, RangeRequest, RangeResponse,
 };
 use rustix::fs::{Advice, fadvise};
 
-use super::Subject;
-use super::big_store::{check_key_count, store_keys};
+use super::checkpoint::{cycle, stored_bytes, wal_bytes};
 use super::device::Counters;
-use super::slow_disk::{cycle, stored_bytes, wal_bytes};
-use crate::client::method;
-use crate::driver::messages::{compare_and_put, current_revision, put};
-use crate::kube::replica_set;
-use crate::limits::BULK_KEYS_PER_TXN;
-use crate::load::fill::pipeline;
-use crate::load::workload::key;
-use crate::measures::results::{cost, plain};
-use crate::measures::{POD_BYTES, megabytes};
-use crate::report::model::Figure;
-use crate::server::Server;
-use crate::server::scratch::sync_file_system;
-use crate::values::{self, Kind};
+use super::{Subject, megabytes};
+use crate::fill::{POD_BYTES, check_key_count, pipeline, pod, put_each, put_in_bulk};
+use crate::targets::{Quantity, cost, plain};
 
-/// The name of [`pods`].
-pub const PODS: &str = "cold start";
-/// The name of [`similar_pods`].
-pub const SIMILAR_PODS: &str = "start with similar pods";
-/// The name of [`small_keys`].
-pub const SMALL_KEYS: &str = "start with small keys";
+pub const AFTER_KILL: Quantity = cost("after kill -9 of the writer", "s");
+pub const COLD: Quantity = cost("to the first read", "s");
+const AGAIN: Quantity = cost("again after kill -9, with the page cache", "s");
 
 const SMALL_VALUE_BYTES: usize = 100;
 /// Half of the keys are updated in this many steps, each followed by a compaction.
 const UPDATE_STEPS: u64 = 5;
 
 /// What a store holds.
-struct Contents<'a> {
+struct Contents {
     keys: u64,
     value_bytes: usize,
-    /// The puts in one transaction of the fill.
-    fill_batch: usize,
     /// Returns the next value of the key with this number.
-    value: &'a dyn Fn(u64) -> Bytes,
+    value: fn(u64) -> Bytes,
 }
 
-/// Measures with `--store-megabytes` of 10 KB values, which are random unless `--values` is given.
-pub fn pods(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    let kind = subject.setup.options.values.unwrap_or(Kind::Random);
-    let value = &|number| kind.value(key(number).as_bytes(), POD_BYTES);
-    let keys = store_keys(subject);
-    measure(subject, &Contents { keys, value_bytes: POD_BYTES, fill_batch: 1, value })
+/// Measures with `--store-megabytes` of random 10 KB values.
+pub fn random_pods(subject: &mut Subject) -> io::Result<Vec<Figure>> {
+    let value = |number| pod(Kind::Random, number);
+    measure(subject, &Contents { keys: subject.pods(), value_bytes: POD_BYTES, value })
 }
 
 /// Measures with `--store-megabytes` of pods that resemble each other as in a real cluster.
-pub fn similar_pods(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    let value = &|number| values::POD.value(replica_set(number), number, POD_BYTES);
-    let keys = store_keys(subject);
-    measure(subject, &Contents { keys, value_bytes: POD_BYTES, fill_batch: 1, value })
+pub fn similar_pods(subject: &mut Subject) -> io::Result<Vec<Figure>> {
+    let value = |number| pod(Kind::Similar, number);
+    measure(subject, &Contents { keys: subject.pods(), value_bytes: POD_BYTES, value })
 }
 
 /// Measures with `--keys` random values of 100 B.
-pub fn small_keys(subject: Subject<'_>) -> io::Result<Vec<Figure>> {
-    let contents = Contents {
-        keys: subject.setup.options.keys as u64,
-        value_bytes: SMALL_VALUE_BYTES,
-        fill_batch: BULK_KEYS_PER_TXN,
-        value: &|_| values::random(SMALL_VALUE_BYTES),
-    };
-    measure(subject, &contents)
+pub fn small_keys(subject: &mut Subject) -> io::Result<Vec<Figure>> {
+    let (keys, value) = (subject.options.keys.into(), |_| random(SMALL_VALUE_BYTES));
+    measure(subject, &Contents { keys, value_bytes: SMALL_VALUE_BYTES, value })
 }
 
 /// Fills one store, and takes all rounds on it.
-fn measure(subject: Subject<'_>, contents: &Contents<'_>) -> io::Result<Vec<Figure>> {
-    let keys = contents.keys;
-    if keys == 0 {
-        return Ok(Vec::new());
-    }
-    subject.with_cluster(&[], |cluster| {
-        let server = &mut cluster.members[0];
-        contents.fill(server)?;
-        let mut figures = Vec::new();
-        for _ in 0..subject.setup.rounds {
-            if subject.is_ours {
-                figures.extend(run_for_a_while(server, contents)?);
-            }
-            figures.extend(three_starts(server, keys)?);
+fn measure(subject: &mut Subject, contents: &Contents) -> io::Result<Vec<Figure>> {
+    contents.fill(subject.server())?;
+    let mut figures = Vec::new();
+    for _ in 0..subject.options.common.rounds {
+        if subject.cluster.is_ours() {
+            figures.extend(run_for_a_while(subject.server(), contents)?);
         }
-        Ok(figures)
-    })
+        figures.extend(three_starts(subject.server_mut(), contents.keys)?);
+    }
+    Ok(figures)
 }
 
 /// Brings Ringbolt midway between two checkpoints. At Kubernetes' rate that would take minutes, so
 /// the updates run at full speed.
-fn run_for_a_while(server: &Server, contents: &Contents<'_>) -> io::Result<Vec<Figure>> {
+fn run_for_a_while(server: &Server, contents: &Contents) -> io::Result<Vec<Figure>> {
     cycle(std::slice::from_ref(server), server, |_| Ok(()))?;
     let checkpoints = server.checkpoints()?;
     contents.update_half(server)?;
@@ -112,41 +84,38 @@ fn run_for_a_while(server: &Server, contents: &Contents<'_>) -> io::Result<Vec<F
         return Err(io::Error::other("the updates began a checkpoint; use a larger store"));
     }
     let (stored, wal) = (stored_bytes(server)? / 1e6, wal_bytes(server)? / 1e6);
-    Ok(vec![plain("stored MB", stored), plain("MB of WAL", wal)])
+    Ok(vec![plain("stored MB").of(stored), plain("MB of WAL").of(wal)])
 }
 
 /// Starts the server after `kill -9`, then without the page cache, and then after `kill -9` again.
 fn three_starts(server: &mut Server, keys: u64) -> io::Result<Vec<Figure>> {
     let mut figures = Vec::new();
-    let mut start = |server: &mut Server, time_name: &str, read_name: &str| {
+    let mut start = |server: &mut Server, time: Quantity, read_name| {
         let before = Counters::of(server.directory());
-        figures.push(cost(time_name, "s", server.start()?.as_secs_f64()));
+        figures.push(time.of(server.start()?.as_secs_f64()));
         let device = Counters::since(before, server.directory());
-        figures.extend(device.map(|it| cost(read_name, "MB", megabytes(it.read_bytes))));
-        check_key_count(server, keys)
+        figures.extend(device.map(|it| cost(read_name, "MB").of(megabytes(it.read_bytes))));
+        check_key_count(server, PREFIX, keys)
     };
     server.kill();
-    start(server, "after kill -9 of the writer,", "read after kill -9 of the writer,")?;
+    start(server, AFTER_KILL, "read after kill -9 of the writer")?;
     server.stop()?;
     sync_file_system(server.directory())?;
     drop_cache(server.directory())?;
-    start(server, "to the first read,", "read,")?;
+    start(server, COLD, "read")?;
     server.kill();
-    start(server, "again after kill -9, with the page cache,", "read again,")?;
+    start(server, AGAIN, "read again")?;
     Ok(figures)
 }
 
-impl Contents<'_> {
+impl Contents {
     fn fill(&self, server: &Server) -> io::Result<()> {
-        let batch = self.fill_batch as u64;
-        let txn_bytes = self.fill_batch * (key(0).len() + self.value_bytes);
-        pipeline(&server.tcp(), method::TXN, self.keys.div_ceil(batch), txn_bytes, |txn| {
-            let success = (txn * batch..self.keys.min((txn + 1) * batch))
-                .map(|number| put(key(number), &(self.value)(number)))
-                .map(|put| RequestOp { request: Some(Request::RequestPut(put)) })
-                .collect();
-            TxnRequest { success, ..TxnRequest::default() }.encode_to_vec()
-        })
+        let put = |number| put(key(number), &(self.value)(number));
+        if self.value_bytes == POD_BYTES {
+            put_each(server, self.keys, self.value_bytes, put)
+        } else {
+            put_in_bulk(server, self.keys, self.value_bytes, put)
+        }
     }
 
     /// Updates half of the keys in transactions with a compare, as Kubernetes does, because only

@@ -6,17 +6,17 @@ use bytes::Bytes;
 use hashbrown::HashMap;
 use hdrhistogram::Histogram;
 use prost::Message;
+use ringbolt_bench::{
+    Connection, Endpoint, Kind, LATENCY_US_MAX, Pool, Recorder, Reply, Requests, Status, Tag,
+    method,
+};
 use ringbolt_proto::etcdserverpb::{
     RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
     watch_request::RequestUnion,
 };
 
 use super::mix::{CHURN, Call, Mix, OBJECTS};
-use crate::client::{Connection, Endpoint, Status, method};
-use crate::driver::pacing::{Requests, Tag};
-use crate::driver::{Pool, Recorder, Reply};
-use crate::limits::{LATENCY_US_MAX, SOAK_CONNECTIONS, SOAK_ERRORS_SHOWN_MAX};
-use crate::values::Kind;
+use crate::limits::{SOAK_CONNECTIONS, SOAK_ERRORS_SHOWN_MAX};
 
 /// The watched prefixes. Each entry gets a watcher on its own connection.
 const WATCHED: [&str; 4] = [OBJECTS, OBJECTS, CHURN, "/leased"];

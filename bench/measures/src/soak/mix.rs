@@ -17,16 +17,11 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_bench::{Kind, OwnedKey, Status, VALUE_BYTES, compare_and_put, key, method, put};
 use ringbolt_proto::etcdserverpb::{
     DeleteRangeRequest, DeleteRangeResponse, LeaseGrantRequest, LeaseGrantResponse, PutRequest,
     RangeRequest, TxnRequest, TxnResponse,
 };
-
-use crate::client::{Status, method};
-use crate::driver::messages::{compare_and_put, put};
-use crate::load::VALUE_BYTES;
-use crate::load::workload::{OwnedKey, key};
-use crate::values::Kind;
 
 /// Key prefix of the objects, which `load::fill` writes before the run.
 pub const OBJECTS: &str = "/objects";
@@ -263,6 +258,7 @@ fn claim_slot<T>(random: &mut Random, slots: &mut [Slot<T>]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use ringbolt_bench::{Code, Kind, Status};
     use std::collections::HashMap;
 
     use prost::Message;
@@ -271,8 +267,6 @@ mod tests {
     };
 
     use super::{Call, Mix, OBJECT_COUNT};
-    use crate::client::{Code, Status};
-    use crate::values::Kind;
 
     type Response = Result<bytes::Bytes, Status>;
 

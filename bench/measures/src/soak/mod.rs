@@ -19,25 +19,20 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use prost::Message;
+use ringbolt_bench::{
+    Cluster, Connection, Estimate, Kind, Layout, Loop, Members, Pacing, Pool, Product, Profile,
+    Scratch, Server, Tag, WhenBehind, catch_interrupts, check_plot, float, header_block,
+    interrupted, latency, notes_table, parse_time_in, program, progress_bar, whole, wrap,
+    write_plot,
+};
 use ringbolt_proto::etcdserverpb::{CompactionRequest, StatusRequest, StatusResponse};
 
-use crate::client::{Connection, header_block};
-use crate::driver::pacing::{Loop, Pacing, Tag, WhenBehind};
-use crate::driver::{
-    Estimate, Pool, catch_interrupts, float, killing_servers_on_interrupt, progress, whole,
-};
-use crate::flags;
+use crate::fill::fill;
+use crate::interrupt::killing_servers_on_interrupt;
 use crate::limits::{
     SOAK_CATCH_UP, SOAK_CLOSED_IN_FLIGHT, SOAK_CONNECTIONS, SOAK_ERRORS_SHOWN_MAX,
     SOAK_OPEN_IN_FLIGHT, SOAK_SLEEP_MIN, SOAK_WARM_UP, SOAK_WINDOW_S_MIN,
 };
-use crate::load::fill::fill;
-use crate::report::text::{latency, wrap};
-use crate::report::{self, notes_table};
-use crate::server::cluster::{Cluster, Layout, Members};
-use crate::server::scratch::Scratch;
-use crate::server::{Profile, Server};
-use crate::values::Kind;
 use clients::{Clients, Stats};
 use speed::SpeedProbe;
 use verdict::{Check, Sample, completed_share, feasible, format_percent};
@@ -59,9 +54,10 @@ const COLUMNS: [(&str, usize); 10] = [
 /// The options of `soak`.
 #[derive(clap::Args)]
 pub struct Arguments {
-    /// Path of the Ringbolt binary.
-    #[arg(long, default_value = "target/server/ringbolt")]
-    ours: PathBuf,
+    /// The Ringbolt program. Default: target/server/ringbolt, the one beside this program, or the
+    /// one on PATH.
+    #[arg(long, value_name = "PATH")]
+    ringbolt: Option<PathBuf>,
     /// Directory on the disk to test. The members' data directories are created in it.
     #[arg(long, default_value = ".")]
     directory: PathBuf,
@@ -70,27 +66,27 @@ pub struct Arguments {
     #[arg(long, value_enum, default_value_t = Members::One)]
     members: Members,
     /// Duration of the steady load, in minutes.
-    #[arg(long, default_value_t = 90, value_parser = flags::time_in(60, 1..=10_000))]
+    #[arg(long, default_value_t = 90, value_parser = parse_time_in(60, 1..=10_000))]
     minutes: u64,
     /// Request rate, as a percentage of the measured capacity.
     #[arg(long, default_value_t = 70, value_parser = clap::value_parser!(u64).range(1..=100))]
     percent: u64,
     /// Duration of the initial capacity measurement, in seconds. It includes checkpoints and
     /// compactions.
-    #[arg(long, default_value_t = 180, value_parser = flags::time_in(1, 1..=600))]
+    #[arg(long, default_value_t = 180, value_parser = parse_time_in(1, 1..=600))]
     capacity_seconds: u64,
     /// Reporting interval, in seconds. One line is printed per interval.
     #[arg(
         long,
         default_value_t = 10,
-        value_parser = flags::time_in(1, SOAK_WINDOW_S_MIN..=600)
+        value_parser = parse_time_in(1, SOAK_WINDOW_S_MIN..=600)
     )]
     window_seconds: u64,
     /// Compaction interval, in seconds. Each compaction keeps the history of the last interval.
-    #[arg(long, default_value_t = 60, value_parser = flags::time_in(1, 1..=3600))]
+    #[arg(long, default_value_t = 60, value_parser = parse_time_in(1, 1..=3600))]
     compact_seconds: u64,
     /// Client port of the first member. Each member uses two consecutive ports.
-    #[arg(long, default_value_t = 26894)]
+    #[arg(long, default_value_t = 26894, value_parser = clap::value_parser!(u16).range(1..65_000))]
     port: u16,
     /// What the values have in common.
     #[arg(long, value_enum, default_value_t = Kind::Random)]
@@ -108,18 +104,19 @@ pub struct Arguments {
 /// # Errors
 /// The run was aborted, or a check failed.
 pub fn run(arguments: &Arguments) -> io::Result<()> {
-    arguments.plot.as_deref().map_or(Ok(()), report::check_plot)?;
+    arguments.plot.as_deref().map_or(Ok(()), check_plot)?;
     let measuring = Estimate::seconds(arguments.capacity_seconds + 60 * arguments.minutes);
     (Estimate::exactly(SOAK_WARM_UP) + measuring).announce("The soak test");
     catch_interrupts()?;
     let scratch = Scratch::create(&arguments.directory)?;
-    killing_servers_on_interrupt(|| run_in(scratch.path(), arguments))
+    let outcome = killing_servers_on_interrupt(|| run_in(scratch.path(), arguments));
+    if interrupted() { Err(io::Error::other("interrupted")) } else { outcome }
 }
 
 fn run_in(directory: &Path, arguments: &Arguments) -> io::Result<()> {
     let mut cluster = Cluster::spawn(Layout {
         disks: Vec::new(),
-        binary: arguments.ours.clone(),
+        binary: program(Product::Ringbolt, arguments.ringbolt.as_deref())?,
         directory: directory.join("m"),
         port: arguments.port,
         members: arguments.members.count(),
@@ -144,7 +141,7 @@ fn run_in(directory: &Path, arguments: &Arguments) -> io::Result<()> {
 /// Runs the test on servers that have been started. The first of `members` must be the leader.
 fn soak(members: &[Server], arguments: &Arguments) -> io::Result<Vec<Check>> {
     let server = &members[0];
-    fill(server, mix::OBJECTS, mix::OBJECT_COUNT)?;
+    fill(server, mix::OBJECTS, mix::OBJECT_COUNT as u64)?;
     let (mut pool, mut clients) = Clients::open(&[server.tcp(), server.unix()], arguments.values)?;
     let mut admin = Admin { connection: Connection::open(&server.unix())?, revision: 0 };
     let wait = Duration::from_secs(arguments.capacity_seconds);
@@ -167,7 +164,7 @@ fn soak(members: &[Server], arguments: &Arguments) -> io::Result<Vec<Check>> {
         print!("{}", wrap(&check.line(), "  "));
     }
     if let Some(path) = &arguments.plot {
-        report::write_plot(path, plot::draw(&run.samples))?;
+        write_plot(path, plot::draw(&run.samples))?;
         println!("plot: {}", path.display());
     }
     print!("\n{}", wrap(&verdict::conclusion(&checks, rate, arguments.minutes), ""));
@@ -185,7 +182,7 @@ fn capacity(
 ) -> io::Result<f64> {
     let mut load =
         Loop::begin(pool, clients, Pacing::closed(SOAK_CONNECTIONS, SOAK_CLOSED_IN_FLIGHT));
-    let bar = progress::bar("measuring the capacity", (SOAK_WARM_UP + wait).as_secs());
+    let bar = progress_bar("measuring the capacity", (SOAK_WARM_UP + wait).as_secs());
     let completed_in = |load: &mut Loop<Clients>, time: Duration| {
         let end = load.elapsed() + time;
         while load.elapsed() < end {
@@ -293,7 +290,7 @@ impl<'a> Run<'a> {
         rate: f64,
     ) -> Run<'a> {
         let windows = (arguments.minutes * 60).div_ceil(arguments.window_seconds);
-        let bar = progress::bar("soak", windows);
+        let bar = progress_bar("soak", windows);
         bar.set_message(format!("{rate:.0} calls/s"));
         let compact_every = Duration::from_secs(arguments.compact_seconds);
         Run {

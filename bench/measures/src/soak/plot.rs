@@ -1,8 +1,8 @@
 //! Plots a soak test's memory, disk usage and latency over time.
 
+use ringbolt_bench::{Axis, Line, LineChart, Style, WIDTH, float};
+
 use super::verdict::{Sample, disk_bounds};
-use crate::driver::float;
-use crate::report::plot::{Axis, Line, LineChart, Style, WIDTH};
 
 const RED: Style = Style(0);
 const BLUE: Style = Style(1);

@@ -10,10 +10,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use ringbolt_bench::CpuTicks;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 
 use crate::limits::{SPEED_PAUSE, SPEED_PROBE_MEMORY, SPEED_PROBE_NUMBERS, SPEED_PROBE_READS};
-use crate::server::cpu::CpuTicks;
 
 /// Times a short, fixed workload periodically on its own thread.
 pub struct SpeedProbe {

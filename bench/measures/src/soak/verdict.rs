@@ -1,11 +1,12 @@
 //! The pass criteria of a soak test, as pure functions of its samples.
 
+use ringbolt_bench::list;
+
 use crate::limits::{
     SOAK_COMPACTIONS_MIN, SOAK_COMPLETED_PERCENT_MIN, SOAK_GROWTH_PERCENT_MAX,
     SOAK_MEMORY_PART_MIN, SOAK_MEMORY_PARTS, SOAK_SEGMENT_BYTES, SOAK_WAL_BYTES_MIN,
     SOAK_WINDOW_COMPLETED_PERCENT_MIN,
 };
-use crate::report::text::list;
 
 /// What each check of [`evaluate`] is about, in its order.
 const SUBJECTS: [&str; 4] = ["errors", "throughput", "memory use", "disk use"];

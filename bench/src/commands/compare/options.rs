@@ -1,6 +1,5 @@
-//! The command line of `compare`: which kind of comparison it asks for, and what it cannot use.
+//! The command line of `compare`, and the combinations of flags that it refuses.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -10,41 +9,12 @@ use clap::{ArgMatches, Args, Command, FromArgMatches};
 use super::running::{self, Named};
 use crate::client::TargetOptions;
 use crate::flags;
-use crate::measures::setup;
 use crate::report;
+use crate::rounds::{self, STARTED, check_server_flags};
 use crate::server::cluster::Members;
 use crate::server::product::{Fsync, Product};
-use crate::stalls::Stalls;
 use crate::workloads::Workload;
 
-/// Flags of a server that would change where its data is, its addresses or its durability.
-const RESERVED_FLAGS: [&str; 18] = [
-    "advertise-client-urls",
-    "config-file",
-    "data-dir",
-    "discovery-endpoints",
-    "discovery-srv",
-    "endpoint",
-    "fsync",
-    "initial-advertise-peer-urls",
-    "initial-cluster",
-    "initial-cluster-state",
-    "keyspace",
-    "listen-address",
-    "listen-client-http-urls",
-    "listen-client-urls",
-    "listen-peer-urls",
-    "name",
-    "unsafe-no-fsync",
-    "wal-dir",
-];
-
-/// The flags of the fixed measures of one member.
-const ONE_MEMBER_FLAGS: [&str; 5] = ["keys", "leases", "revisions", "connections", "store-seconds"];
-/// The flags of the fixed measures of three members.
-const THREE_MEMBER_FLAGS: [&str; 3] = ["trials", "join-megabytes", "member-directory"];
-/// The flags that the fixed measures ignore.
-const WORKLOAD_FLAGS: [&str; 3] = ["earlier", "unix", "timeout"];
 /// The flags that set up the servers which `compare` starts.
 const START_FLAGS: [&str; 7] =
     ["members", "peer-delay", "fsync", "member-directory", "port", "tls", "unix"];
@@ -65,85 +35,53 @@ pub struct Arguments {
 #[command(about = None, long_about = None)]
 #[command(subcommand_value_name = "WORKLOAD", subcommand_help_heading = "Workloads")]
 pub struct Options {
+    /// The programs, the directory and the rounds.
+    #[command(flatten)]
+    pub common: rounds::Options,
+    /// The kine program, which runs on SQLite. A bare name is looked up on PATH.
+    #[arg(long, value_name = "PATH")]
+    pub kine: Option<PathBuf>,
+    /// An earlier Ringbolt program, which gets the workload too, with the same flags.
+    #[arg(long, value_name = "PATH")]
+    pub earlier: Option<PathBuf>,
+    /// The servers to compare, separated by commas. Default: Ringbolt and those that --etcd and
+    /// --kine name; without both flags, those on PATH.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
+    pub servers: Vec<Product>,
     /// A server that is already running, such as old=10.0.0.1:2379,10.0.0.2:2379; can be repeated.
     /// The first is the baseline. Only the programs that other flags name are then started. The
     /// default workload is then 5 seconds of 500 puts per second.
     #[arg(long = "server", value_name = "NAME=ENDPOINTS", value_parser = running::parse)]
     pub running: Vec<Named>,
-    /// The Ringbolt program. Default: target/server/ringbolt, the one beside this program, or the
-    /// one on PATH. --ours is another name for this flag.
-    #[arg(long, alias = "ours", value_name = "PATH")]
-    pub ringbolt: Option<PathBuf>,
-    /// An earlier Ringbolt program, which gets the workload too, with the same flags.
-    #[arg(long, value_name = "PATH")]
-    pub earlier: Option<PathBuf>,
-    /// The etcd program. A bare name is looked up on PATH.
-    #[arg(long, value_name = "PATH")]
-    pub etcd: Option<PathBuf>,
-    /// The kine program, which runs on SQLite. A bare name is looked up on PATH.
-    #[arg(long, value_name = "PATH")]
-    pub kine: Option<PathBuf>,
-    /// The servers to compare, separated by commas. Default: Ringbolt and those that --etcd and
-    /// --kine name; without both flags, those on PATH.
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST")]
-    pub servers: Vec<Product>,
+    /// An extra flag for kine; can be repeated.
+    #[arg(long, value_name = "FLAG", allow_hyphen_values = true, help_heading = STARTED)]
+    kine_flag: Vec<String>,
     /// Members per cluster, separated by commas. kine has only one.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", default_value = "1")]
+    #[arg(help_heading = STARTED)]
     pub members: Vec<Members>,
-    /// Adds this time to each round trip between members, but not to those of clients. It needs
-    /// --members 3, and also uses each peer port + 8. The fixed measures do not run with it.
-    #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
-    pub peer_delay: Option<Duration>,
     /// Durability modes, separated by commas. Only Ringbolt has memory.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", default_value = "safe")]
+    #[arg(help_heading = STARTED)]
     pub fsync: Vec<Fsync>,
-    /// Number of rounds. Each round measures every server once, in another order.
-    #[arg(long, default_value_t = 3)]
-    pub rounds: usize,
-    /// Repeats a server's run, at most twice, if a raw probe shows that the machine or its disk
-    /// stalled for over 0.5 % of a measured window. A delay of this length or more is a stall, such
-    /// as 20ms. The calmest attempt counts, and the report has the number of repeats. It applies to
-    /// workloads, "failover" and "four shards". Without root, a wait for a core is a stall too.
+    /// Adds this time to each round trip between members, but not to those of clients. It needs
+    /// --members 3, and also uses each peer port + 8.
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
-    pub repeat_stalled: Option<Duration>,
-    /// Directory on the disk to measure. The servers' data is in a new directory inside it, which
-    /// is removed at the end.
-    #[arg(long, default_value = ".")]
-    pub directory: PathBuf,
-    /// A directory on the first member's own disk, for its data; repeat it for the others. The
-    /// fixed measures of one member ignore it. The probe of --repeat-stalled then reads no disk.
-    #[arg(long, value_name = "DIRECTORY")]
-    member_directory: Vec<PathBuf>,
-    /// First port on 127.0.0.1. Each member uses two consecutive ports. The fixed measures use up
-    /// to eight for etcd, and as many from this port + 100 for Ringbolt.
-    #[arg(long, default_value_t = 26790, value_parser = clap::value_parser!(u16).range(1..65_000))]
-    pub port: u16,
-    /// Uses mutual TLS to clients and between members, with throwaway certificates. The fixed
-    /// measures are then only Kubernetes-style updates.
-    #[arg(long)]
+    #[arg(help_heading = STARTED)]
+    pub peer_delay: Option<Duration>,
+    /// Uses mutual TLS to clients and between members, with throwaway certificates.
+    #[arg(long, help_heading = STARTED)]
     pub tls: bool,
     /// Runs etcd with --listen-client-http-urls, at each client port + 8. It then serves gRPC over
     /// TLS with less CPU time than as kubeadm runs it.
-    #[arg(long)]
+    #[arg(long, help_heading = STARTED)]
     pub etcd_separate_http: bool,
     /// Connects through Unix sockets instead of TCP.
-    #[arg(long, conflicts_with = "tls")]
+    #[arg(long, conflicts_with = "tls", help_heading = STARTED)]
     pub unix: bool,
-    /// An extra flag for Ringbolt, as in --ringbolt-flag=--shards=2; can be repeated.
-    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
-    ringbolt_flag: Vec<String>,
-    /// An extra flag for etcd; can be repeated.
-    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
-    etcd_flag: Vec<String>,
-    /// An extra flag for kine; can be repeated.
-    #[arg(long, value_name = "FLAG", allow_hyphen_values = true)]
-    kine_flag: Vec<String>,
     /// The files to write.
     #[command(flatten)]
     pub report: report::Options,
-    /// The flags of the fixed measures.
-    #[command(flatten)]
-    pub fixed: setup::Options,
     /// How to connect to the running servers.
     #[command(flatten)]
     pub target: TargetOptions,
@@ -153,26 +91,9 @@ pub struct Options {
 }
 
 impl Arguments {
-    /// Returns true if the line asks for the fixed measures of etcd and Ringbolt.
-    pub fn is_fixed(&self) -> bool {
-        let options = &self.options;
-        options.etcd.is_some()
-            && options.running.is_empty()
-            && options.workload.is_none()
-            && options.members.len() == 1
-            && !["kine", "fsync", "servers", "peer-delay"].iter().any(|flag| self.has(flag))
-    }
-
-    /// Returns the directory on each member's own disk, or none.
-    pub fn disks(&self) -> &[PathBuf] {
-        let is_ignored = self.is_fixed() && self.options.members == [Members::One];
-        if is_ignored { &[] } else { &self.options.member_directory }
-    }
-
-    /// Starts the probe for stalls, if it is asked for. It reads in `scratch` if the data is there.
-    pub fn watch_stalls(&self, scratch: Option<&Path>) -> io::Result<Stalls> {
-        let disk = scratch.filter(|_| self.disks().is_empty());
-        self.options.repeat_stalled.map_or(Ok(Stalls::default()), |it| Stalls::watch(disk, it))
+    /// Returns true if the line leaves the workload and the number of rounds to the defaults.
+    pub fn is_default(&self) -> bool {
+        self.options.workload.is_none() && !self.has("rounds")
     }
 
     /// Returns one warning for each typed flag that has no effect when `products` are compared.
@@ -196,59 +117,18 @@ impl Arguments {
         if options.running.is_empty() && flag != "timeout" && has_flag::<TargetOptions>(flag) {
             return Some("it applies to the running servers of --server");
         }
-        if products.is_empty() && flag == "directory" {
-            return Some("no server is started");
-        }
-        if !self.is_fixed() {
-            return has_flag::<setup::Options>(flag)
-                .then_some("it belongs to the fixed measures, which do not run");
-        }
-        let (for_one, for_three) =
-            (ONE_MEMBER_FLAGS.contains(&flag), THREE_MEMBER_FLAGS.contains(&flag));
-        if flag == "member-directory" && !self.disks().is_empty() {
-            None
-        } else if WORKLOAD_FLAGS.contains(&flag) {
-            Some("the fixed measures run; name a workload, such as kube")
-        } else if options.tls || options.fixed.auth {
-            (for_one || for_three || ["kubernetes-seconds", "store-megabytes"].contains(&flag))
-                .then_some("--tls and --auth measure only updates")
-        } else if options.members == [Members::One] {
-            for_three.then_some("it needs --members 3")
-        } else {
-            for_one.then_some("it needs --members 1")
-        }
+        (products.is_empty() && flag == "directory").then_some("no server is started")
     }
 
-    /// Refuses invalid combinations of flags. A message never repeats the value of a server's flag,
-    /// which may hold a password.
+    /// Refuses invalid combinations of flags.
     fn validate(&self) -> Result<(), String> {
-        if self.options.rounds == 0 && !self.is_fixed() {
-            return Err("--rounds must be at least 1".to_owned());
-        }
-        if self.options.peer_delay.is_some() && self.options.members.contains(&Members::One) {
+        let Options { common, members, peer_delay, kine_flag, .. } = &*self.options;
+        if peer_delay.is_some() && members.contains(&Members::One) {
             return Err("--peer-delay needs --members 3: a single member has no peers".to_owned());
         }
         self.validate_running()?;
-        self.validate_disks()?;
-        for product in Product::ALL {
-            let option = format!("--{}-flag", product.program());
-            for flag in self.options.flags_of(product) {
-                let name = flag.trim_start_matches('-').split('=').next().unwrap_or_default();
-                if !flag.starts_with('-') || name.is_empty() {
-                    return Err(format!("{option} takes one word: --NAME or --NAME=VALUE"));
-                }
-                if (product, name) == (Product::Etcd, "listen-client-http-urls") {
-                    return Err(format!("{option} cannot set --{name}: use --etcd-separate-http"));
-                }
-                if RESERVED_FLAGS.contains(&name) {
-                    return Err(format!(
-                        "{option} cannot set --{name}: compare sets the data directory, addresses \
-                         and durability from its --directory, --port, --members and --fsync"
-                    ));
-                }
-            }
-        }
-        Ok(())
+        common.validate(members.iter().map(|it| it.count()).max().unwrap_or(1))?;
+        check_server_flags(Product::Kine, kine_flag)
     }
 
     fn validate_running(&self) -> Result<(), String> {
@@ -274,22 +154,6 @@ impl Arguments {
         }
     }
 
-    /// Checks that `--member-directory` names an existing directory for each member. A missing
-    /// mount or a forgotten member would silently measure another disk.
-    fn validate_disks(&self) -> Result<(), String> {
-        let members = self.options.members.iter().map(|it| it.count()).max().unwrap_or(1);
-        let given = self.disks().len();
-        if let Some(disk) = self.disks().iter().find(|disk| !disk.is_dir()) {
-            Err(format!(
-                "--member-directory: {disk:?} is not a directory; mount or create it first"
-            ))
-        } else if given != 0 && given != usize::from(members) {
-            Err(format!("give --member-directory once per member: {members} needed, {given} given"))
-        } else {
-            Ok(())
-        }
-    }
-
     fn has(&self, flag: &str) -> bool {
         self.given.iter().any(|given| given == flag)
     }
@@ -309,20 +173,16 @@ impl Options {
     }
 
     /// Returns the path that was given for a product.
-    pub fn path_of(&self, product: Product) -> Option<&PathBuf> {
-        match product {
-            Product::Etcd => self.etcd.as_ref(),
-            Product::Kine => self.kine.as_ref(),
-            Product::Ringbolt => self.ringbolt.as_ref(),
-        }
+    pub fn path_of(&self, product: Product) -> Option<&Path> {
+        if product == Product::Kine { self.kine.as_deref() } else { self.common.path_of(product) }
     }
 
     /// Returns the extra flags of a product.
     pub fn flags_of(&self, product: Product) -> &[String] {
         match product {
-            Product::Etcd => &self.etcd_flag,
+            Product::Etcd => &self.common.etcd_flag,
             Product::Kine => &self.kine_flag,
-            Product::Ringbolt => &self.ringbolt_flag,
+            Product::Ringbolt => &self.common.ringbolt_flag,
         }
     }
 }
@@ -352,7 +212,8 @@ impl Args for Arguments {
             let Some((_, long)) = connection.iter().find(|(id, _)| flag.get_id() == id) else {
                 return flag;
             };
-            flag.global(true).hide(ADDRESS_FLAGS.contains(&long.as_str()))
+            let flag = flag.global(true).help_heading("Connecting to running servers");
+            flag.hide(ADDRESS_FLAGS.contains(&long.as_str())).hide_short_help(true)
         })
     }
 

@@ -1,4 +1,4 @@
-//! Which programs and configurations are compared, in which order, and against which baseline.
+//! Which programs and configurations are compared, and against which baseline.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -7,12 +7,10 @@ use super::options::Options;
 use crate::report::jobs::EARLIER;
 use crate::report::rounds::distinct;
 use crate::report::without_passwords;
+use crate::rounds::program;
 use crate::server::cluster::Members;
+use crate::server::locate;
 use crate::server::product::{Fsync, Product};
-use crate::server::{locate, on_path};
-
-/// Where `./x` puts the server.
-const BUILT_RINGBOLT: &str = "target/server/ringbolt";
 
 /// One server of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,13 +42,13 @@ impl Plan {
     pub fn new(options: &Options) -> io::Result<Plan> {
         let (mut programs, mut warnings) = (Vec::new(), Vec::new());
         let is_open = options.servers.is_empty() && options.running.is_empty();
-        let has_peer = options.etcd.is_some() || options.kine.is_some();
+        let has_peer = options.common.etcd.is_some() || options.kine.is_some();
         for product in
             distinct(if is_open { Product::ALL.to_vec() } else { options.named_products() })
         {
             let is_optional =
                 is_open && product != Product::Ringbolt && options.path_of(product).is_none();
-            match program(options, product) {
+            match program(product, options.path_of(product)) {
                 _ if is_optional && has_peer => {}
                 Ok(path) => programs.push((product, path)),
                 Err(error) if is_optional => {
@@ -170,26 +168,4 @@ impl Configuration {
             None
         }
     }
-}
-
-/// Returns the servers in the order of a round. Each round starts one further on.
-pub fn order<T>(servers: &[T], round: usize) -> impl Iterator<Item = &T> {
-    servers.iter().cycle().skip(round % servers.len()).take(servers.len())
-}
-
-/// Returns the absolute path of a product's program.
-pub fn program(options: &Options, product: Product) -> io::Result<PathBuf> {
-    let name = product.program();
-    if let Some(path) = options.path_of(product) {
-        return locate(path).map_err(|error| io::Error::other(format!("--{name} {error}")));
-    }
-    let mut places = Vec::new();
-    if product == Product::Ringbolt {
-        places.push(PathBuf::from(BUILT_RINGBOLT));
-        places.extend(std::env::current_exe().map(|bench| bench.with_file_name(name)));
-    }
-    let found = places.iter().find_map(|place| locate(place).ok());
-    found.or_else(|| on_path(Path::new(name))).ok_or_else(|| {
-        io::Error::other(format!("{name} is not on PATH; give its path with --{name}"))
-    })
 }

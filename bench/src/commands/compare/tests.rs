@@ -1,12 +1,9 @@
 //! What a command line of `compare` means. `sh` stands in for the programs, which are not started.
 
-use std::net::TcpListener;
-
 use clap::Parser;
 
 use super::Arguments;
-use super::plan::{Configuration, Plan, order};
-use super::rounds::check_ports;
+use super::plan::{Configuration, Plan};
 use crate::server::product::Product;
 
 const ALL: &str = "--ringbolt sh --etcd sh --kine sh";
@@ -55,14 +52,9 @@ fn an_earlier_ringbolt_is_compared_with_etcd_or_is_the_baseline() {
 }
 
 #[test]
-fn etcd_alone_selects_the_fixed_measures() {
-    for rest in ["", "--ours x --members 3 --tls --auth --only event --strict --rounds 0"] {
-        assert!(parse(&format!("--etcd x {rest}")).is_fixed(), "{rest}");
-    }
-    for rest in ["put", "--kine x", "--fsync safe", "--members 1,3", "--servers etcd"] {
-        assert!(!parse(&format!("--etcd x {rest}")).is_fixed(), "{rest}");
-    }
-    assert!(!parse("").is_fixed());
+fn a_typed_workload_or_number_of_rounds_is_not_cut_short() {
+    let lines = ["--etcd x", "--etcd x --rounds 3", "--etcd x put"];
+    assert_eq!(lines.map(|line| parse(line).is_default()), [true, false, false]);
 }
 
 #[test]
@@ -95,30 +87,13 @@ fn the_baseline_is_the_closest_etcd_or_else_the_first_server() {
 }
 
 #[test]
-fn each_server_is_first_in_one_round() {
-    let plan = plan(ALL);
-    let firsts = [0, 1, 2, 3]
-        .map(|round| order(&plan.configurations, round).next().expect("a server").product);
-    assert_eq!(firsts, [Product::Etcd, Product::Kine, Product::Ringbolt, Product::Etcd]);
-}
-
-#[test]
 fn a_flag_without_effect_gets_one_warning() {
     let unused = |line: &str| -> Vec<String> {
         let warnings = parse(line).without_effect(&[Product::Etcd, Product::Ringbolt]);
         warnings.iter().filter_map(|it| Some(it.split_once(' ')?.0.to_owned())).collect()
     };
-    assert_eq!(
-        unused("--etcd x --only a --only b --kine-flag=-x --tls put"),
-        ["--kine-flag", "--only"]
-    );
-    assert_eq!(unused("--etcd x --unix --trials 1 --keys 1"), ["--unix", "--trials"]);
-    assert_eq!(unused("--etcd x --members 3 --trials 1 --keys 1"), ["--keys"]);
-    assert_eq!(unused("--etcd x --member-directory a"), ["--member-directory"]);
-    let disks = "--member-directory=. ".repeat(3);
-    assert!(unused(&format!("--etcd x --members 3 --tls {disks}")).is_empty());
-    assert!(unused("--etcd x --member-directory . kube").is_empty());
-    assert!(unused("--etcd x --ours x --seconds 1 --auth").is_empty());
+    assert_eq!(unused("--etcd x --kine-flag=-x --kine-flag=-y --tls put"), ["--kine-flag"]);
+    assert!(unused("--etcd x --member-directory . --unix").is_empty());
 }
 
 #[test]
@@ -137,7 +112,6 @@ fn a_peer_delay_needs_peers_and_is_reported() {
     assert!(try_parse("--peer-delay 2ms").is_err());
     assert!(try_parse("--peer-delay 2ms --members 1,3").is_err());
     let line = "--ringbolt sh --etcd sh --peer-delay 2ms --members 3";
-    assert!(!parse(line).is_fixed());
     assert!(plan(line).warnings.iter().any(|it| it.contains("adds 2ms")));
 }
 
@@ -149,14 +123,6 @@ fn each_member_needs_a_directory_that_exists() {
 }
 
 #[test]
-fn a_port_in_use_is_refused() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("bound");
-    let port = listener.local_addr().expect("an address").port();
-    let error = check_ports(port, 1).expect_err("in use").to_string();
-    assert!(error.starts_with(&format!("cannot use port {port}")), "{error}");
-}
-
-#[test]
 fn beside_running_servers_only_the_named_programs_are_started() {
     let two = "--server a=x:1,y:1 --server b=unix:///a=b";
     let named = parse(two).options.running;
@@ -164,7 +130,6 @@ fn beside_running_servers_only_the_named_programs_are_started() {
     assert_eq!(named[0].endpoints, ["x:1", "y:1"]);
     assert!(plan(two).configurations.is_empty());
     let mixed = format!("{two} --etcd sh --members 3");
-    assert!(!parse(&mixed).is_fixed());
     assert_eq!(plan(&mixed).products(), [Product::Etcd]);
 }
 

@@ -13,17 +13,25 @@ const KEY_WIDTH: f64 = 24.0;
 
 /// A chart of lines. Its title names the vertical axis.
 pub struct LineChart {
+    /// The heading.
     pub title: String,
+    /// The line below the heading.
     pub subtitle: String,
+    /// The horizontal axis.
     pub x: Axis,
+    /// The name of the horizontal axis.
     pub x_title: String,
+    /// The vertical axis.
     pub y: Axis,
+    /// The series, in the order of the legend.
     pub lines: Vec<Line>,
 }
 
 /// One series of points.
 pub struct Line {
+    /// The name in the legend.
     pub name: String,
+    /// The colour of the line.
     pub style: Style,
     /// The connected parts. A part with one point is drawn as a marker.
     pub parts: Vec<Vec<(f64, f64)>>,
