@@ -11,8 +11,6 @@ pub enum ReceiveMode {
     Unary,
     /// Delivers each message as soon as it is complete.
     Streaming,
-    /// Counts messages and discards their content.
-    Count,
     /// Passes the bytes of a stream to the caller as they arrive.
     Pass,
     /// Keeps only the first bytes of a response, enough to tell success from failure.
@@ -29,28 +27,24 @@ pub struct Body {
     pub unacknowledged: u32,
     /// In `Unary` mode, the bytes of the gRPC prefix that have not arrived yet.
     prefix_left: usize,
-    /// In `Count` mode, the bytes missing from the current message. `None` between messages.
-    left: Option<usize>,
 }
 
 impl Body {
     /// Returns the state of a stream that has received nothing.
     pub fn new(mode: ReceiveMode) -> Body {
-        Body { mode, bytes: Vec::new(), unacknowledged: 0, prefix_left: PREFIX_BYTES, left: None }
+        Body { mode, bytes: Vec::new(), unacknowledged: 0, prefix_left: PREFIX_BYTES }
     }
 
-    /// Takes the payload of a DATA frame. In `Count` mode, returns the messages that it completed.
-    pub fn receive(&mut self, stream: u32, payload: &[u8], responses: &mut Vec<Response>) -> usize {
+    /// Takes the payload of a DATA frame.
+    pub fn receive(&mut self, stream: u32, payload: &[u8], responses: &mut Vec<Response>) {
         match self.mode {
             ReceiveMode::Unary => self.add(payload),
             ReceiveMode::Streaming => self.split(stream, payload, responses),
-            ReceiveMode::Count => return self.count(payload),
             ReceiveMode::Truncate if self.bytes.is_empty() => {
                 self.bytes.extend_from_slice(&payload[..payload.len().min(2 * PREFIX_BYTES)]);
             }
             ReceiveMode::Truncate | ReceiveMode::Pass => {}
         }
-        0
     }
 
     /// Appends to a unary message. The prefix is used only to reserve capacity.
@@ -61,29 +55,6 @@ impl Body {
         let prefix = self.prefix_left.min(payload.len());
         self.prefix_left -= prefix;
         self.bytes.extend_from_slice(&payload[prefix..]);
-    }
-
-    /// Returns the number of messages that `payload` completes. Only a partial prefix is buffered.
-    fn count(&mut self, mut payload: &[u8]) -> usize {
-        let mut count = 0;
-        loop {
-            if let Some(left) = &mut self.left {
-                let taken = payload.len().min(*left);
-                payload = &payload[taken..];
-                *left -= taken;
-                if *left > 0 {
-                    return count;
-                }
-                self.left = None;
-                count += 1;
-            }
-            let prefix = payload.len().min(PREFIX_BYTES - self.bytes.len());
-            self.bytes.extend_from_slice(&payload[..prefix]);
-            payload = &payload[prefix..];
-            let Some(size) = message_size(&self.bytes) else { return count };
-            self.bytes.clear();
-            self.left = Some(size);
-        }
     }
 
     /// Appends `payload` and delivers every complete message.
@@ -121,21 +92,14 @@ mod tests {
     use super::*;
     use crate::prefixed;
 
-    /// Each message is counted once, when its last byte arrives, however the input is split.
     #[test]
-    fn messages_are_counted_as_they_end() {
+    fn messages_arrive_whole_however_the_input_is_split() {
         let messages: [&[u8]; 4] = [b"first", b"", &[7; 300], b"x"];
         let stream = messages.iter().flat_map(|message| prefixed(message)).collect::<Vec<_>>();
         for size in 1..=stream.len() {
-            let (mut counted, mut split) =
-                (Body::new(ReceiveMode::Count), Body::new(ReceiveMode::Streaming));
-            let (mut count, mut whole) = (0, Vec::new());
-            for part in stream.chunks(size) {
-                count += counted.count(part);
-                split.split(1, part, &mut whole);
-                assert_eq!(count, whole.len(), "in parts of {size}");
-            }
-            assert_eq!(count, messages.len());
+            let (mut body, mut whole) = (Body::new(ReceiveMode::Streaming), Vec::new());
+            stream.chunks(size).for_each(|part| body.receive(1, part, &mut whole));
+            assert!(whole.iter().map(|it| &it.message[..]).eq(messages), "in parts of {size}");
         }
     }
 }

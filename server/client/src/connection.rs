@@ -70,8 +70,6 @@ pub struct Connection {
     /// Received bytes for which no WINDOW_UPDATE has been sent yet.
     unacknowledged: u32,
     mode: ReceiveMode,
-    /// Messages completed since the last call to [`Connection::count`].
-    counted: usize,
     is_for_one_call: bool,
 }
 
@@ -146,7 +144,6 @@ impl Connection {
             windows: SendWindows::new(),
             unacknowledged: 0,
             mode: ReceiveMode::Unary,
-            counted: 0,
             is_for_one_call: false,
         }
     }
@@ -188,8 +185,8 @@ impl Connection {
         self.bodies.insert(stream, Body::new(ReceiveMode::Streaming));
     }
 
-    /// Delivers the whole response of the call on `stream`, even if the connection truncates or
-    /// only counts the responses of other calls.
+    /// Delivers the whole response of the call on `stream`, even if the connection truncates
+    /// the responses of other calls.
     pub fn keep_response_of(&mut self, stream: u32) {
         self.bodies.insert(stream, Body::new(ReceiveMode::Unary));
     }
@@ -199,27 +196,12 @@ impl Connection {
         self.mode = ReceiveMode::Truncate;
     }
 
-    /// Counts messages instead of keeping them. Read with [`Connection::count`] afterwards.
-    pub fn count_messages(&mut self) {
-        self.share_buffer(ReceiveMode::Count);
-    }
-
     /// Leaves the messages of the only stream to the caller. Read with [`Connection::read_data`]
     /// afterwards.
     pub fn pass_data(&mut self) {
-        self.share_buffer(ReceiveMode::Pass);
-    }
-
-    /// Switches to a mode that reads into the caller's buffer. From here on, `input` holds only the
-    /// incomplete frame that is left over between reads.
-    fn share_buffer(&mut self, mode: ReceiveMode) {
-        (self.mode, self.input) = (mode, self.input[..std::mem::take(&mut self.filled)].to_vec());
-    }
-
-    /// Like [`Connection::read_data`], but returns the number of messages that the read completed.
-    pub fn count(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        self.read_data(buffer, |_| ())?;
-        Ok(std::mem::take(&mut self.counted))
+        // From here on, `input` holds only the incomplete frame that is left over between reads.
+        self.input = self.input[..std::mem::take(&mut self.filled)].to_vec();
+        self.mode = ReceiveMode::Pass;
     }
 
     /// Does one read, and passes the payload of each DATA frame to `on_data`. The end
@@ -361,7 +343,7 @@ impl Connection {
     /// enough that the receive windows never close.
     fn handle_data(&mut self, stream: u32, payload: &[u8], size: usize, into: &mut Vec<Response>) {
         let body = self.bodies.entry(stream).or_insert_with(|| Body::new(self.mode));
-        self.counted += body.receive(stream, payload, into);
+        body.receive(stream, payload, into);
         for (stream, bytes) in [(0, &mut self.unacknowledged), (stream, &mut body.unacknowledged)] {
             *bytes += u32::try_from(size).expect("frames are small");
             if *bytes >= WINDOW_UPDATE_BYTES {
