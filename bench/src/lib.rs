@@ -32,6 +32,7 @@ pub use client::{
 pub use driver::messages::{PREFIX, compare_and_put, current_revision, put, request_watch};
 pub use driver::pacing::{Loop, Pacing, Requests, Tag, WhenBehind};
 pub use driver::progress::bar as progress_bar;
+pub use driver::watch::{create_request, response as watch_response};
 pub use driver::{
     Estimate, Pool, Recorder, Reply, catch_interrupts, float, interrupted, prefix_end, whole,
 };

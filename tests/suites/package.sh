@@ -158,7 +158,7 @@ check_tarball() {
     check_service "$root" $prefix $config
     check_man_page "$root$prefix" ringbolt '' recover
     check_man_page "$root$prefix" ringbolt-bench put range txn-put txn-mixed watch watch-latency lease-keepalive \
-        kube compare snapshot soak load diff
+        kube compare load diff
     check_man_page "$root$prefix" ringbolt-admin
     check_man_page "$root$prefix" ringbolt-tuning probe advise plan check
     check_completions "$root$prefix"

@@ -23,8 +23,8 @@ pub use options::{Options, STARTED, check_server_flags, program};
 pub use place::{start_cluster, wait_for_ports};
 
 /// What a report says if the servers were not offered the same load.
-pub const UNEQUAL_RATES_NOTE: &str = "in a closed loop or a search, each server's latencies are at its \
-    own rate; compare tails under a set load, such as put --rate 1000 or kube --nodes 500";
+pub const UNEQUAL_RATES_NOTE: &str = "in a closed loop or a search, each server's latencies are at \
+    its own rate; compare tails under a set load, such as put --rate 1000 or kube --nodes 500";
 
 /// One piece of work that several servers get in turn: a workload, or a measure.
 pub struct Contest<'a> {

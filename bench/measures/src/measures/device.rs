@@ -18,6 +18,7 @@ use super::{FAILED, Subject, mebibytes};
 use crate::member::wait_until_writes_stop;
 use crate::targets::{Quantity, cost, plain};
 
+/// The bytes per put in the process's count.
 pub const BY_PROCESS: Quantity = cost("per put, by the process", "");
 pub const ON_DEVICE: Quantity = cost("per put, on the whole device", "");
 pub const DIRECTORY: Quantity = cost("directory", "MiB");

@@ -16,8 +16,9 @@ use crate::fill::POD_BYTES;
 use crate::member::wait_until_writes_stop;
 use crate::targets::{Quantity, cost, gain};
 
+/// The part of the leader's CPU time that falls on the home shard.
 pub const HOME_SHARE: Quantity = cost("home share", "%");
-// The units of work, each with a load of its own.
+/// The first of the units of work, each of which has a load of its own.
 pub const LISTED_POD: &str = "listed pod";
 pub const POD_GET: &str = "get of a pod";
 pub const SMALL_GET: &str = "small get";

@@ -4,7 +4,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use prost::Message;
-use ringbolt_bench::{Figure, KEYS, Server, VALUE_BYTES, float, key, put, random};
+use ringbolt_bench::{Figure, KEYS, Server, VALUE_BYTES, float, key, method, put, random};
 use ringbolt_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 
 use super::checkpoint::force_checkpoint;
@@ -14,6 +14,7 @@ use crate::limits::{EXPIRY_S_MAX, SAMPLE_INTERVAL, SETTLE_S};
 use crate::member::{metric, wait_until_deletes_stop, wait_until_writes_stop};
 use crate::targets::{Quantity, cost, plain};
 
+/// The CPU time of a server without clients.
 pub const IDLE_CPU: Quantity = cost("% of a core", "");
 pub const WAL_SYNCS: Quantity = cost("WAL syncs", "");
 pub const WRITTEN: Quantity = cost("bytes written", "");
@@ -50,7 +51,7 @@ pub fn leases(subject: &mut Subject) -> io::Result<Vec<Figure>> {
     let (count, time) = (u64::from(subject.options.leases), LONG_FACTOR * subject.options.time());
     let (server, ttl) = (subject.server_mut(), time.as_secs().cast_signed());
     let id = |number: u64| number.cast_signed() + 1;
-    pipeline(&server.unix(), "/etcdserverpb.Lease/LeaseGrant", count, GRANT_BYTES, |number| {
+    pipeline(&server.unix(), method::LEASE_GRANT, count, GRANT_BYTES, |number| {
         LeaseGrantRequest { ttl, id: id(number) }.encode_to_vec()
     })?;
     put_each(server, count, 4, |number| PutRequest {
@@ -100,7 +101,7 @@ pub fn compaction(subject: &mut Subject) -> io::Result<Vec<Figure>> {
     let during = subject.puts_beside(|| {
         let begin = Instant::now();
         let request = CompactionRequest { revision: revisions.into(), physical: true };
-        connection.request("/etcdserverpb.KV/Compact", &request).map(|()| took = begin.elapsed())
+        connection.request(method::COMPACT, &request).map(|()| took = begin.elapsed())
     })?;
     // The smaller state triggers a checkpoint and the deletion of old files.
     let after = subject.puts_beside(sleep(Duration::from_secs(1)))?;

@@ -14,6 +14,7 @@ use crate::fill::{fill, numbered_key, put_each};
 use crate::limits::SETTLE_S;
 use crate::targets::{Quantity, cost};
 
+/// The median time of a list whose prefix has only the listed keys.
 pub const LIST: Quantity = cost("list of a 10 000-key prefix", "ms");
 pub const LIST_OF_ALL: Quantity = cost("first 10 000 of all keys ÷ that list", "");
 pub const FROM_CHECKPOINT: Quantity = cost("all in the checkpoint", "ms");

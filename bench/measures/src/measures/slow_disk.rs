@@ -14,6 +14,7 @@ use crate::limits::CHECKPOINT_POLL_INTERVAL;
 use crate::member::wait_until_writes_stop;
 use crate::targets::{Quantity, cost, plain};
 
+/// The median latency, from the time at which a put was due.
 pub const PUT_P50: Quantity = cost("put p50", "ms");
 pub const DEVICE_WRITES: Quantity = cost("device writes per put", "");
 pub const OVERLAP: Quantity = cost("s of writing by a quorum", "");

@@ -15,6 +15,7 @@ use crate::limits::SAMPLE_INTERVAL;
 use crate::member::wait_until_deletes_stop;
 use crate::targets::{Quantity, cost};
 
+/// The time of a save on an idle server.
 pub const SAVE: Quantity = cost("save", "s");
 pub const EXTRA_RESIDENT: Quantity = cost("extra resident", "MiB");
 pub const BUSY_SAVE: Quantity = cost("save beside puts", "s");

@@ -27,6 +27,7 @@ use super::{Subject, megabytes};
 use crate::fill::{POD_BYTES, check_key_count, pipeline, pod, put_each, put_in_bulk};
 use crate::targets::{Quantity, cost, plain};
 
+/// The time to the first read after a crash, with the page cache.
 pub const AFTER_KILL: Quantity = cost("after kill -9 of the writer", "s");
 pub const COLD: Quantity = cost("to the first read", "s");
 const AGAIN: Quantity = cost("again after kill -9, with the page cache", "s");
@@ -140,7 +141,7 @@ impl Contents {
             })?;
             let revision = current_revision(&mut connection)?;
             let request = CompactionRequest { revision, physical: true };
-            let _: CompactionResponse = connection.request("/etcdserverpb.KV/Compact", &request)?;
+            let _: CompactionResponse = connection.request(method::COMPACT, &request)?;
         }
         Ok(())
     }

@@ -5,15 +5,11 @@ use std::io;
 use bytes::Bytes;
 use hashbrown::HashMap;
 use hdrhistogram::Histogram;
-use prost::Message;
 use ringbolt_bench::{
     Connection, Endpoint, Kind, LATENCY_US_MAX, Pool, Recorder, Reply, Requests, Status, Tag,
-    method,
+    create_request, method, watch_response,
 };
-use ringbolt_proto::etcdserverpb::{
-    RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-    watch_request::RequestUnion,
-};
+use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, WatchCreateRequest};
 
 use super::mix::{CHURN, Call, Mix, OBJECTS};
 use crate::limits::{SOAK_CONNECTIONS, SOAK_ERRORS_SHOWN_MAX};
@@ -75,10 +71,9 @@ impl Clients {
                 range_end: Bytes::from(format!("{prefix}0")),
                 ..WatchCreateRequest::default()
             };
-            let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             let stream =
                 pool.open_stream(SOAK_CONNECTIONS + index, method::WATCH, Tag::Other(index));
-            pool.send(stream, &request.encode_to_vec());
+            pool.send(stream, &create_request(create));
         }
         let (calls, revisions) = (HashMap::new(), [0; WATCHED.len()]);
         Ok((pool, Clients { mix, calls, revisions, stats: Stats::new() }))
@@ -91,11 +86,8 @@ impl Clients {
 
     /// Checks that a watcher is alive and in revision order, and counts its events.
     fn take_events(&mut self, watcher: usize, result: Result<Bytes, Status>) -> Result<(), String> {
-        let message = result.map_err(|status| format!("the stream ended: {status}"))?;
-        let response = WatchResponse::decode(message).map_err(|error| error.to_string())?;
-        if response.canceled {
-            return Err(format!("canceled: {}", response.cancel_reason));
-        }
+        let response =
+            watch_response(result).map_err(|status| format!("it has ended: {status}"))?;
         let last = &mut self.revisions[watcher];
         for event in &response.events {
             let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);

@@ -22,7 +22,7 @@ use prost::Message;
 use ringbolt_bench::{
     Cluster, Connection, Estimate, Kind, Layout, Loop, Members, Pacing, Pool, Product, Profile,
     Scratch, Server, Tag, WhenBehind, catch_interrupts, check_plot, float, header_block,
-    interrupted, latency, notes_table, parse_time_in, program, progress_bar, whole, wrap,
+    interrupted, latency, method, notes_table, parse_time_in, program, progress_bar, whole, wrap,
     write_plot,
 };
 use ringbolt_proto::etcdserverpb::{CompactionRequest, StatusRequest, StatusResponse};
@@ -221,8 +221,7 @@ struct Admin {
 impl Admin {
     fn status(&mut self) -> io::Result<StatusResponse> {
         let request = StatusRequest::default().encode_to_vec();
-        let response =
-            self.connection.unary(&header_block("/etcdserverpb.Maintenance/Status"), &request)?;
+        let response = self.connection.unary(&header_block(method::STATUS), &request)?;
         StatusResponse::decode(&response[..]).map_err(io::Error::other)
     }
 
@@ -235,8 +234,7 @@ impl Admin {
             return Ok(None);
         }
         let request = CompactionRequest { revision, physical: false }.encode_to_vec();
-        let response =
-            self.connection.exchange(&header_block("/etcdserverpb.KV/Compact"), &request)?;
+        let response = self.connection.exchange(&header_block(method::COMPACT), &request)?;
         Ok(Some(response.message.is_empty()))
     }
 }

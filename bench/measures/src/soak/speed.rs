@@ -75,7 +75,7 @@ impl Drop for SpeedProbe {
 fn run_probe(timings: &Mutex<Timings>, stopped: &Receiver<()>) {
     let numbers = random_numbers();
     let mut scratch = numbers.clone();
-    let memory = pointer_chain();
+    let memory = pointer_chain(SPEED_PROBE_MEMORY);
     let mut index = 0;
     while stopped.recv_timeout(SPEED_PAUSE) == Err(RecvTimeoutError::Timeout) {
         scratch.copy_from_slice(&numbers);
@@ -102,11 +102,12 @@ fn random_numbers() -> Vec<u64> {
 
 /// Returns a single cycle of indexes that is too large for the CPU cache. Each read depends on the
 /// previous one, so following the chain measures memory latency.
-fn pointer_chain() -> Vec<usize> {
+fn pointer_chain(slots: usize) -> Vec<usize> {
     // With this multiplier, an odd increment and a power-of-two modulus, the linear congruential
     // sequence has full period.
-    let next = |index: usize| (index.wrapping_mul(1_664_525).wrapping_add(1)) % SPEED_PROBE_MEMORY;
-    (0..SPEED_PROBE_MEMORY).map(next).collect()
+    let next = |index: usize| (index.wrapping_mul(1_664_525).wrapping_add(1)) % slots;
+    assert!(slots.is_power_of_two());
+    (0..slots).map(next).collect()
 }
 
 /// Returns this thread's CPU time, which excludes waiting for a core.
@@ -121,7 +122,6 @@ mod tests {
     use std::time::Duration;
 
     use super::{Timings, pointer_chain};
-    use crate::limits::SPEED_PROBE_MEMORY;
 
     #[test]
     fn a_probe_that_did_not_run_reports_no_speed() {
@@ -133,13 +133,13 @@ mod tests {
     /// A shorter cycle could fit into the CPU cache.
     #[test]
     fn the_pointer_chain_visits_every_slot() {
-        let memory = pointer_chain();
+        let memory = pointer_chain(1 << 16);
         let mut index = memory[0];
         let mut steps = 1;
         while index != 0 {
             index = memory[index];
             steps += 1;
         }
-        assert_eq!(steps, SPEED_PROBE_MEMORY);
+        assert_eq!(steps, memory.len());
     }
 }
