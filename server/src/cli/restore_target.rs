@@ -22,7 +22,7 @@ use crate::disk::convert::resources::Needs;
 use crate::disk::data_dir::marker::{self, MARKER};
 use crate::disk::data_dir::owner::Owner;
 use crate::disk::data_dir::staging::{OTHER_FILES, Staging};
-use crate::disk::data_dir::{self, KEYSPACES, MEMBER, etcd, kept, teardown};
+use crate::disk::data_dir::{self, MEMBER, etcd, kept, migration, teardown};
 use crate::process::fatal::{io_error_text, quoted};
 
 /// The flags that name the new data directory and its member.
@@ -103,16 +103,11 @@ impl RestoreTarget {
             leftovers.extend(OTHER_FILES.iter().chain([&MARKER]).map(|name| member.join(name)));
             leftovers.extend(wal.iter().chain([&directory]).cloned());
         }
-        // An unfinished marker directly in the data directory is from a killed restore of layout 5,
-        // or from a killed conversion if etcd's files are there too.
-        let is_earlier = marker::is_unfinished(&data_dir) && !etcd::has_been_here(&data_dir);
-        if is_earlier {
-            let outer = [data_dir.join(MARKER), data_dir.join(KEYSPACES)];
-            leftovers.extend(outer.into_iter().chain(wal.clone()));
-        }
+        let earlier = migration::leftovers::of_restore(&data_dir, wal.as_deref());
+        leftovers.extend(earlier.iter().flatten().cloned());
         require_no_store(&data_dir, &leftovers)?;
         root.iter().try_for_each(|root| require_empty("wal-dir", root, &leftovers, &|_| false))?;
-        if is_earlier {
+        if earlier.is_some() {
             teardown::remove_leftovers(&data_dir, root.as_deref())?;
         }
         let staging = Staging::begin(&data_dir, wal.as_deref())?;

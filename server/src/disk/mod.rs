@@ -26,10 +26,11 @@
 //!   `wal-dir` exists.
 //! - `disk/data_dir/files.rs`, `shrink_reserve`: 128 KiB of a `*.reserve` on a full disk. Proof: a
 //!   reserve holds no data, and this one has one link.
-//! - `disk/data_dir/migration/`, `etcd::put_back`: the file `member`; empty folders;
-//!   `member.next`. Proof: the file begins with the conversion's notice; `rmdir` fails on any file.
-//! - `migration::run`, `teardown::clean_for_etcd`: a marker outside `member/`. Proof: `keyspaces/`
-//!   beside it holds no store, and the marker is locked.
+//! - `disk/data_dir/migration/notice.rs`, `migration::leftovers`, `etcd::put_back`: the file
+//!   `member`; empty folders; `member.next`. Proof: the file begins with the conversion's notice;
+//!   `rmdir` fails on any file.
+//! - `migration::run`, `leftovers::remove_lone_marker`: a marker outside `member/`. Proof:
+//!   `keyspaces/` beside it holds no store, and the marker is locked.
 //! - `marker::write`: the marker's text, in place. Proof: it is locked, and was read as empty,
 //!   `unfinished` or a known layout.
 //! - `disk/data_dir/pairing.rs`, `unpaired::record_owner`: the records `wal-dir`, `data-dir`,

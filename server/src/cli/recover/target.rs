@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::disk::data_dir::pairing::{DATA_RECORD, Listing};
-use crate::disk::data_dir::{KEYSPACES, MEMBER, etcd, keyspaces_path};
+use crate::disk::data_dir::{KEYSPACES, MEMBER, etcd, migration};
 use crate::process::fatal::preview_command;
 
 /// Checks that `directory` is a keyspace's.
@@ -40,18 +40,20 @@ fn explain(found: &Listing) -> String {
         below.filter(Listing::is_keyspace).map(|keyspace| keyspace.path).collect()
     };
     let below = Listing::below(&found.path);
+    let store = migration::locate(&found.path).keyspaces;
+    let nested = migration::locate(&found.path.join(MEMBER)).keyspaces;
     let (what, directories) = if found.has(DATA_RECORD) {
         ("is a WAL directory", owner(found).into_iter().collect())
     } else if found.path.ends_with(MEMBER) && found.path.join(KEYSPACES).is_dir() {
         ("holds a whole store", keyspaces(&found.path.join(KEYSPACES)))
-    } else if keyspaces_path(&found.path).is_dir() {
-        ("is a data directory", keyspaces(&keyspaces_path(&found.path)))
+    } else if store.is_dir() {
+        ("is a data directory", keyspaces(&store))
     } else if below.iter().any(Listing::is_keyspace) {
         ("holds the directories of keyspaces", keyspaces(&found.path))
     } else if below.iter().any(|wal| wal.has(DATA_RECORD)) {
         ("is a WAL directory", below.iter().filter_map(owner).collect())
-    } else if keyspaces_path(&found.path.join(MEMBER)).is_dir() {
-        ("holds a store one level too deep", keyspaces(&keyspaces_path(&found.path.join(MEMBER))))
+    } else if nested.is_dir() {
+        ("holds a store one level too deep", keyspaces(&nested))
     } else if etcd::is_present(&found.path) || found.has_etcd_wal() {
         return format!("{shown} belongs to etcd; repair it with etcdutl, or start to convert it");
     } else if found.names.is_empty() {

@@ -21,7 +21,7 @@ use crate::cli::recover::report;
 use crate::config::keyspace::{DEFAULT_NAME, current_path};
 use crate::config::resolve_path;
 use crate::disk::convert::new_writes;
-use crate::disk::data_dir::keyspaces_path;
+use crate::disk::data_dir::migration;
 use crate::disk::data_dir::offline::{self, Located};
 use crate::disk::data_dir::verdict::Command;
 use crate::limits::SNAPSHOT_MESSAGE_BYTES;
@@ -64,7 +64,7 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
         check_target(&options.data_dir, path)?;
     }
     let directory = match options.keyspace.components().count() {
-        1 => keyspaces_path(&options.data_dir).join(&options.keyspace),
+        1 => migration::locate(&options.data_dir).keyspaces.join(&options.keyspace),
         _ => current_path(&options.keyspace),
     };
     let Located { paths, pair, .. } =

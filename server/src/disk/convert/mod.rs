@@ -303,7 +303,7 @@ fn kept_fields(config: &Config, record: &Converted, is_beside_etcd: bool) -> Fie
     let outer = wal_dir::root(config).filter(|_| record.wal == WalPlace::Configured);
     // The command first tests that the store is still Ringbolt's. Once etcd has the directory back,
     // the segments in `--wal-dir` are its only log, and must not be deleted.
-    let marker = quoted(&data_dir::marker_path(&config.data_dir));
+    let marker = quoted(&data_dir::migration::locate(&config.data_dir).marker);
     let both = outer.map(|wal| format!("test -f {marker} && rm -r {kept} {}/*-*.wal", quoted(wal)));
     let delete = ("delete-with", both.unwrap_or_else(|| format!("rm -r {kept}")).into());
     match record.wal {

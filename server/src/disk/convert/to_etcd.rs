@@ -34,7 +34,7 @@ use crate::disk::data_dir::etcd::{self, Converted, WalPlace};
 use crate::disk::data_dir::handback::{self, Handback, WalTarget};
 use crate::disk::data_dir::pairing::Listing;
 use crate::disk::data_dir::teardown::{self, Teardown};
-use crate::disk::data_dir::{self, DirectoryState, keyspaces_path, offline};
+use crate::disk::data_dir::{self, DirectoryState, migration, offline};
 use crate::disk::data_dir::{kept, verdict};
 
 /// Gets the name of a step, and its finished and its total bytes.
@@ -121,7 +121,7 @@ pub fn run(
         }
     }
     let lock = Teardown::lock(data_dir)?;
-    let default = Listing::of(&keyspaces_path(data_dir).join(DEFAULT_NAME))?;
+    let default = Listing::of(&migration::locate(data_dir).keyspaces.join(DEFAULT_NAME))?;
     let mixed = check_record(&default, undo::read_mixed(&default)?)?;
     let wal_root = find_wal_root(data_dir, &default, wal_dir)?;
     let wal_root = wal_root.as_deref();
@@ -225,7 +225,7 @@ fn force(data_dir: &Path, store: &mut OfflineStore, tail: Vec<Entry>) -> Result<
     let (own, state) = (store.identity.member_id, &mut store.state);
     // This command cannot authenticate servers, so only the operator can tell that one at a peer
     // URL belongs to another cluster. They say so by creating this file.
-    let lost = keyspaces_path(data_dir).join(DEFAULT_NAME).join("members.lost");
+    let lost = migration::locate(data_dir).keyspaces.join(DEFAULT_NAME).join("members.lost");
     if !lost.exists() && *peers::running_voters(&state.members, own).end() > 0 {
         return Err(format!(
             "--force-new-cluster would split the cluster: another voter or its HTTP proxy runs, \

@@ -19,9 +19,7 @@ use crate::disk::data_dir::marker::MARKER;
 use crate::disk::data_dir::pairing::{Listing, WAL_RECORD};
 use crate::disk::data_dir::teardown::{self, Teardown};
 use crate::disk::data_dir::verdict::{Command, Pair, Verdict};
-use crate::disk::data_dir::{
-    MEMBER, check_not_nested, has_own_member, kept, keyspaces_path, marker_path, migration, offline,
-};
+use crate::disk::data_dir::{check_not_nested, has_own_member, kept, migration, offline};
 
 const WAY_BACK: &str = "To keep them, start Ringbolt, run etcdctl snapshot save, and make etcd's \
                         directories with etcdutl snapshot restore. To discard them, add \
@@ -87,14 +85,15 @@ pub fn undo(
         return Ok((outcome, Vec::new()));
     }
     let record = Converted::of(data_dir)?;
-    let has_store = has_own_member(data_dir) || migration::is_needed(data_dir);
-    let default = Listing::of(&keyspaces_path(data_dir).join(DEFAULT_NAME)).or_else(|error| {
+    let found = migration::locate(data_dir);
+    let has_store = has_own_member(data_dir) || found.must_move;
+    let default = Listing::of(&found.keyspaces.join(DEFAULT_NAME)).or_else(|error| {
         let nothing = Listing { path: data_dir.into(), names: Vec::new() };
         if has_store { Err(error) } else { Ok(nothing) }
     })?;
     refuse_if_met(read_mixed(&default)?)?;
     let kept = find_kept(data_dir, &record)?;
-    if !marker_path(data_dir).exists() && !request.accept_loss {
+    if !migration::locate(data_dir).marker.exists() && !request.accept_loss {
         return Err(format!(
             "{} has lost its file {MARKER}, so it is unknown what was written since the \
              conversion; to go back to etcd's files all the same, add --accept-loss",
@@ -119,9 +118,7 @@ pub fn undo(
         source.max_learners = mixed.max_learners as usize;
     }
     let (identity, members, was_mixed) = source.members()?;
-    // A store of layout 5, recognized by a plain file in place of `member/`, has no mixed mode and
-    // so needs no record of it.
-    if was_mixed && mixed.is_none() && !data_dir.join(MEMBER).is_file() {
+    if was_mixed && mixed.is_none() && !migration::notice::suggests_conversion(data_dir) {
         return Err(format!(
             "{} is missing or damaged, so it is unknown whether this member has run beside etcd, \
              which counts on its votes and entries. Start Ringbolt here, stop it, and use \
@@ -148,7 +145,8 @@ fn give_up(
     record: &Converted,
     wal_root: Option<&Path>,
 ) -> Result<Vec<PathBuf>, String> {
-    match Listing::below(&keyspaces_path(data_dir)).iter().any(|it| it.has(WAL_RECORD)) {
+    match Listing::below(&migration::locate(data_dir).keyspaces).iter().any(|it| it.has(WAL_RECORD))
+    {
         true => store.keeping_files().run(record, wal_root),
         false => store.run(record, wal_root),
     }
@@ -265,7 +263,7 @@ pub(super) fn other_keyspace_with_data(
     data_dir: &Path,
     wal_root: Option<&Path>,
 ) -> Result<Option<(PathBuf, Revision)>, String> {
-    let keyspaces = Listing::below(&keyspaces_path(data_dir));
+    let keyspaces = Listing::below(&migration::locate(data_dir).keyspaces);
     for other in keyspaces.iter().filter(|it| it.is_keyspace() && !it.path.ends_with(DEFAULT_NAME))
     {
         let Some(mut store) = read(other, wal_root)? else { continue };

@@ -38,7 +38,7 @@ pub struct DirectoryClaim {
 /// # Errors
 /// The first mismatch and its remedy.
 pub fn check(config: &Config, found: DirectoryState) -> Result<(), Refusal> {
-    let (config, arrival) = (migration::config_before(config), Arrival::of(config, found));
+    let (config, arrival) = (migration::paths::config_before(config), Arrival::of(config, found));
     if found != DirectoryState::Etcd {
         started::check(&config)?;
         reset::check(&config)?;
@@ -136,10 +136,8 @@ impl DirectoryClaim {
     fn prepare_member(&mut self, config: &Config) -> Result<(), String> {
         let data_dir = &config.data_dir;
         teardown::remove_leftovers(data_dir, wal_dir::root(config))?;
-        if migration::is_needed(data_dir) {
-            migration::run(data_dir)?;
-        }
-        migration::make_member(data_dir)?;
+        migration::run(data_dir)?;
+        migration::notice::make_member(data_dir)?;
         let (member, text) = (data_dir.join(MEMBER), marker::current_text());
         let path = member.join(MARKER);
         files::with_room(data_dir, &path, || marker::open(&path).map(drop))?;
@@ -152,10 +150,10 @@ impl DirectoryClaim {
         files::sync_directory(&member)
     }
 
-    /// Locks the markers that exist. The one directly in the data directory (layouts 1 to 5) comes
-    /// first, because a migration may move it into `member/` meanwhile.
+    /// Locks the markers that exist. That of an earlier layout comes first, because a migration may
+    /// move it into `member/` meanwhile.
     fn lock_markers(&mut self, data_dir: &Path) -> Result<(), String> {
-        let outer = (!marker::is_unfinished(data_dir)).then(|| data_dir.join(MARKER));
+        let outer = migration::paths::old_marker(data_dir);
         for path in outer.into_iter().chain([data_dir.join(MEMBER).join(MARKER)]) {
             let file = path.metadata().ok().map(|file| (file.dev(), file.ino()));
             let Some(file) = file.filter(|file| !self.locked.contains(file)) else { continue };

@@ -25,6 +25,7 @@ use ringbolt_io::process;
 use serde_json::{Value, json};
 
 use super::limits::{MEMBER_DEPTH_MAX, RECORD_BYTES_MAX};
+use super::migration::notice;
 use super::pairing::Listing;
 use super::{MEMBER, PARTIAL, files, has_own_member, kept};
 use crate::config::resolve_path;
@@ -40,9 +41,6 @@ pub const WAL: &str = "wal";
 pub const GUARD: &str = ".touch";
 /// The record of a conversion, in the store that it wrote.
 pub(super) const CONVERTED: &str = "converted";
-/// A conversion to layout 5 left a text file as `member`, which it wrote under this name.
-pub(super) const NEXT_NOTICE: &str = "member.next";
-const NOTICE_START: &str = "Ringbolt has converted this data directory.";
 
 /// Where a conversion found etcd's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,16 +156,11 @@ fn holds_files(path: &Path, depth: usize) -> bool {
     names.any(|name| depth == 0 || holds_files(&path.join(name), depth - 1))
 }
 
-/// Whether `path` is the text file that a conversion to layout 5 left as `member`.
-pub(super) fn is_notice(path: &Path) -> bool {
-    process::read_text(path, RECORD_BYTES_MAX).is_ok_and(|text| text.starts_with(NOTICE_START))
-}
-
 /// Whether etcd has or once had a store in `data_dir`.
 #[must_use]
 pub fn has_been_here(data_dir: &Path) -> bool {
     let member = data_dir.join(MEMBER);
-    member.is_file()
+    notice::suggests_conversion(data_dir)
         || member.join(CONVERTED).exists()
         || has_database(data_dir)
         || kept::newest_etcd(data_dir).is_some()
@@ -233,7 +226,7 @@ pub(super) fn put_back(data_dir: &Path, kept: &Path) -> Result<(), String> {
     if member.is_dir() {
         // An installer may have created the empty folders again.
         files::remove_empty_folders(&member, MEMBER_DEPTH_MAX)?;
-    } else if is_notice(&member) {
+    } else if notice::is_at(&member) {
         files::remove_file(&member)?;
     } else if member.symlink_metadata().is_ok() {
         return Err(format!("{} is in the way; move it away", member.display()));

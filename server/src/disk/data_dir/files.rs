@@ -11,7 +11,7 @@ use ringbolt_io::{is_disk_full, process};
 
 use super::limits::RESERVE_BORROWED_BYTES;
 use super::pairing::Listing;
-use super::{KEYSPACES, MEMBER};
+use super::{KEYSPACES, MEMBER, migration};
 use crate::config::resolve_path;
 use crate::process::fatal::io_error_text;
 
@@ -91,7 +91,8 @@ pub fn with_room(
 }
 
 fn shrink_reserve(data_dir: &Path) -> bool {
-    let folders = [data_dir.join(KEYSPACES), data_dir.join(MEMBER).join(KEYSPACES)];
+    let folders =
+        [migration::paths::old_keyspaces(data_dir), data_dir.join(MEMBER).join(KEYSPACES)];
     let keyspaces: Vec<_> = folders.iter().flat_map(|folder| Listing::below(folder)).collect();
     let shrink = |path: PathBuf| -> io::Result<bool> {
         let file = File::options().write(true).open(path)?;

@@ -12,7 +12,7 @@ use ringbolt_io::process;
 use rustix::fs::{major, minor};
 
 use super::limits::LOCK_TIME_MAX;
-use super::marker_path;
+use super::migration;
 use crate::log;
 use crate::process::fatal::io_error_text;
 
@@ -27,7 +27,7 @@ impl Occupied {
     /// Returns the lock of the store in `data_dir` if another process holds it, and logs that.
     #[must_use]
     pub fn find(data_dir: &Path) -> Option<Occupied> {
-        let path = marker_path(data_dir);
+        let path = migration::locate(data_dir).marker;
         // NFS grants an exclusive lock only on a file that is open for writing.
         let marker = File::options().read(true).write(true).open(&path).ok()?;
         let occupied = Occupied { marker, refusal: String::new() };

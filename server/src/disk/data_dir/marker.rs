@@ -5,16 +5,7 @@
 //! ringbolt data 8\n
 //! ```
 //!
-//! | layout | contents |
-//! |---|---|
-//! | 1 | a single member; every WAL is in its keyspace's directory |
-//! | 2 | the same, but some keyspace has a separate WAL directory (see `wal_dir`) |
-//! | 3 | the WAL entries and checkpoints of a cluster member; WALs are in either place |
-//! | 4 | the same, and entries and checkpoints may hold users and roles |
-//! | 5 | the same, and a WAL may hold packed batches |
-//! | 6 | the same, but the marker and `keyspaces/` are in `member/` |
-//! | 7 | the same, and entries and checkpoints may hold patches |
-//! | 8 | the same, and entries, checkpoints and the file `members` may be of a mixed cluster |
+//! `migration` lists the layouts.
 //!
 //! A process that uses or changes the store holds a lock on the marker. So it is overwritten in
 //! place or renamed, and never replaced.
@@ -28,7 +19,7 @@ use ringbolt_engine::store::ACCEPT_LOSS_FILE;
 use ringbolt_io::process;
 
 use super::pairing::{PENDING, UNFINISHED};
-use super::{DirectoryState, KEYSPACES};
+use super::{DirectoryState, KEYSPACES, migration};
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::limits::MARKER_BYTES_MAX;
 use crate::process::fatal::io_error_text;
@@ -40,12 +31,8 @@ pub(super) const UNFINISHED_TEXT: &str = "ringbolt unfinished\n";
 const PREFIX: &str = "ringbolt data ";
 /// The oldest layout.
 const LAYOUT_FIRST: u32 = 1;
-/// The oldest layout that allows separate WAL directories.
-const LAYOUT_SEPARATE_WAL: u32 = 2;
-/// The newest layout whose marker is directly in the data directory.
-const LAYOUT_LAST_OUTSIDE: u32 = 5;
 /// The layout that this release writes.
-const LAYOUT: u32 = 8;
+pub(super) const LAYOUT: u32 = 8;
 
 /// The text that this release writes.
 pub(super) fn current_text() -> String {
@@ -73,8 +60,13 @@ fn layout(text: &str) -> Option<u32> {
     text.strip_prefix(PREFIX)?.trim().parse().ok()
 }
 
-/// The state of the store whose marker belongs in `folder`: `data_dir` or its `member/`.
-pub(super) fn read(data_dir: &Path, folder: &Path) -> Result<DirectoryState, String> {
+/// The state of the store whose marker belongs in `folder`: `data_dir` or its `member/`. The
+/// advice for a damaged marker is to write the layout `expected`.
+pub(super) fn read(
+    data_dir: &Path,
+    folder: &Path,
+    expected: u32,
+) -> Result<DirectoryState, String> {
     let (shown, path) = (data_dir.display(), folder.join(MARKER));
     let name = path.strip_prefix(data_dir).unwrap_or(&path).display();
     let has_keyspaces = folder.join(KEYSPACES).exists();
@@ -87,7 +79,6 @@ pub(super) fn read(data_dir: &Path, folder: &Path) -> Result<DirectoryState, Str
         Err(error) if error.kind() == ErrorKind::InvalidData => "binary data".to_owned(),
         Err(error) => return Err(io_error_text(&path, &error)),
     };
-    let expected = if folder == data_dir { LAYOUT_LAST_OUTSIDE } else { LAYOUT };
     // The marker has no checksum, so one flipped bit can look like another layout. The text avoids
     // characters that the JSON log escapes.
     let repair = format!(
@@ -100,12 +91,10 @@ pub(super) fn read(data_dir: &Path, folder: &Path) -> Result<DirectoryState, Str
             "data directory {shown}: a restore or an import into it did not finish; run that \
              command again"
         )),
-        // `keyspaces/` was always created before a marker of this layout was written, so it has
-        // been lost.
-        Some(LAYOUT_SEPARATE_WAL) if !has_keyspaces => Err(format!(
-            "data directory {shown}: the file {name} says layout {LAYOUT_SEPARATE_WAL}, but \
-             {KEYSPACES}/ is missing. Restore it from a copy, or start with another --data-dir; if \
-             a later release wrote this directory, start that release"
+        Some(old) if !has_keyspaces && migration::checks::requires_keyspaces(old) => Err(format!(
+            "data directory {shown}: the file {name} says layout {old}, but {KEYSPACES}/ is \
+             missing. Restore it from a copy, or start with another --data-dir; if a later release \
+             wrote this directory, start that release"
         )),
         // A marker alone does not count as a store, so the bootstrap flags are validated on every
         // start until one exists.

@@ -20,9 +20,7 @@
 //! member.to-etcd/        a folder for etcd that is being written from the store (`handback`)
 //! ```
 //!
-//! Layouts 1 to 5 have `ringbolt` and `keyspaces/` directly in the data directory, and a start
-//! moves them (`migration`). The releases that wrote those layouts refuse a `member/` that has no
-//! marker beside it, because they take it for a folder of etcd that they cannot read.
+//! `migration` reads the earlier layouts, and a start brings them to this one.
 //!
 //! The states of the directory, and the steps between them:
 //!
@@ -140,15 +138,19 @@ pub fn identify(
     let shown = || path.display().to_string().into();
     let names = Listing::of(path).map(|listing| listing.names);
     let names = names.map_err(|it| Kind::ListDataDirectory.failed(format!("readdirent {it}")))?;
-    let state = state_of(path).map_err(|error| match marker::is_unusable(&marker_path(path)) {
+    let is_damaged = || marker::is_unusable(&migration::locate(path).marker);
+    let state = state_of(path).map_err(|error| match is_damaged() {
         true => Kind::DataDirectory.failed(error).for_damage(),
         false => Kind::DataDirectory.failed(error),
     })?;
     let is_known = |name: &str| {
         let leads_to =
             |wal: &PathBuf| resolve_path(wal).starts_with(resolve_path(&path.join(name)));
-        let own = [MEMBER, MARKER, KEYSPACES, PARTIAL, TO_ETCD, etcd::GUARD, etcd::NEXT_NOTICE];
-        own.contains(&name) || is_beside_store(name) || wals.iter().any(leads_to)
+        let own = [MEMBER, PARTIAL, TO_ETCD, etcd::GUARD];
+        own.contains(&name)
+            || migration::OLD_NAMES.contains(&name)
+            || is_beside_store(name)
+            || wals.iter().any(leads_to)
     };
     for name in names.iter().filter(|name| !is_known(name)) {
         let fields = vec![("filename", name.as_str().into()), ("data-dir", shown())];
@@ -170,15 +172,10 @@ pub fn is_beside_store(name: &str) -> bool {
 }
 
 fn state_of(path: &Path) -> Result<DirectoryState, String> {
-    let (shown, member, is_ours) = (path.display(), path.join(MEMBER), has_own_member(path));
-    if migration::is_needed(path) {
-        let state = marker::read(path, path)?;
-        if migration::has_store(path) {
-            return migration::check(path).map(|()| state);
-        }
-    } else if marker::is_unfinished(path) && !is_ours && !etcd::has_been_here(path) {
-        return marker::read(path, path);
+    if let Some(state) = migration::checks::state(path)? {
+        return Ok(state);
     }
+    let (member, is_ours) = (path.join(MEMBER), has_own_member(path));
     if is_ours && etcd::has_database(path) {
         return Err(format!(
             "{} holds files of both Ringbolt and etcd. To serve Ringbolt's store, move {} out of \
@@ -189,18 +186,11 @@ fn state_of(path: &Path) -> Result<DirectoryState, String> {
     }
     check_not_nested(path)?;
     if is_ours {
-        marker::read(path, &member)
+        marker::read(path, &member, marker::LAYOUT)
     } else if etcd::is_present(path) || teardown::withheld_folder(path).is_some() {
         Ok(DirectoryState::Etcd)
-    } else if member.is_file() && !migration::is_needed(path) && kept::newest_etcd(path).is_some() {
-        Err(format!(
-            "data directory {shown} was converted from etcd, but Ringbolt's files are missing; \
-             restore them, or remove the file {MEMBER} to start without them, or go back to the \
-             data that etcd had with: ringbolt convert --undo --accept-loss --data-dir {}",
-            quoted(path)
-        ))
     } else {
-        Ok(DirectoryState::Empty)
+        migration::notice::check_store_not_lost(path).map(|()| DirectoryState::Empty)
     }
 }
 
@@ -209,11 +199,13 @@ fn state_of(path: &Path) -> Result<DirectoryState, String> {
 pub(super) fn check_not_nested(data_dir: &Path) -> Result<(), String> {
     let member = data_dir.join(MEMBER);
     let inner = member.join(MEMBER);
-    let is_nested = inner.is_dir() && (migration::has_store(&inner) || etcd::has_database(&member));
+    // A folder `member/` looks like a data directory of the layouts that had none.
+    let has_store = |folder: &Path| migration::locate(folder).has_old_store;
+    let is_nested = inner.is_dir() && (has_store(&inner) || etcd::has_database(&member));
     if !is_nested || etcd::has_database(data_dir) {
         return Ok(());
     }
-    let other = match migration::has_store(&member) {
+    let other = match has_store(&member) {
         true => " To serve the other store, which is around it, move that folder away.",
         false => "",
     };
@@ -235,22 +227,6 @@ pub fn has_own_member(data_dir: &Path) -> bool {
     member.join(MARKER).exists()
         || member.join(etcd::SNAP).is_file()
         || (!etcd::has_database(data_dir) && (has_started() || has_keyspaces()))
-}
-
-/// The marker of the store in `data_dir`, in any layout.
-#[must_use]
-pub fn marker_path(data_dir: &Path) -> PathBuf {
-    let (inner, outer) = (data_dir.join(MEMBER).join(MARKER), data_dir.join(MARKER));
-    if migration::is_needed(data_dir) && !inner.exists() { outer } else { inner }
-}
-
-/// The folder with the keyspaces of the store in `data_dir`, in any layout.
-#[must_use]
-pub fn keyspaces_path(data_dir: &Path) -> PathBuf {
-    match migration::has_store(data_dir) {
-        true => data_dir.join(KEYSPACES),
-        false => data_dir.join(MEMBER).join(KEYSPACES),
-    }
 }
 
 /// Whether a restore or a conversion wrote the store, and no server has opened it yet.

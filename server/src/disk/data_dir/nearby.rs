@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 
 use ringbolt_engine::store::ACCEPT_LOSS_FILE;
 
-use super::marker::MARKER;
 use super::pairing::Listing;
 use super::{DirectoryState, KEYSPACES, MEMBER, etcd, is_beside_store, kept};
 use super::{migration, started, teardown, unpaired};
@@ -28,7 +27,7 @@ use crate::process::fatal::{Kind, Refusal, quoted};
 /// # Errors
 /// A start would found an empty store. The text names the other one, and how to get either.
 pub fn check(config: &Config, found: DirectoryState) -> Result<(), Refusal> {
-    check_all(&migration::config_before(config), found == DirectoryState::Empty)
+    check_all(&migration::paths::config_before(config), found == DirectoryState::Empty)
         .map_err(|error| Kind::DataDirectory.failed(error))
 }
 
@@ -166,15 +165,16 @@ fn is_configured(config: &Config, directory: &Path) -> bool {
 
 /// Whether a start on `path` would find a store, of etcd or of any layout.
 fn is_data_dir(path: &Path) -> bool {
-    let is_flat = path.join(MARKER).is_file() && has_keyspace(path) && !is_member_folder(path);
-    is_flat || is_member_folder(&path.join(MEMBER)) || teardown::withheld_folder(path).is_some()
+    migration::checks::is_old_data_dir(path)
+        || is_member_folder(&path.join(MEMBER))
+        || teardown::withheld_folder(path).is_some()
 }
 
-fn is_member_folder(path: &Path) -> bool {
+pub(super) fn is_member_folder(path: &Path) -> bool {
     path.join(etcd::DB).is_file() || (etcd::is_kept_out(path) && has_keyspace(path))
 }
 
-fn has_keyspace(folder: &Path) -> bool {
+pub(super) fn has_keyspace(folder: &Path) -> bool {
     Listing::below(&folder.join(KEYSPACES)).iter().any(Listing::is_keyspace)
 }
 

@@ -16,9 +16,7 @@ use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 use super::marker::MARKER;
 use super::pairing::Listing;
 use super::verdict::{Action, Command, Pair};
-use super::{
-    DirectoryState, etcd, has_own_member, identify, keyspaces_path, marker_path, migration, wal_dir,
-};
+use super::{DirectoryState, etcd, has_own_member, identify, migration, wal_dir};
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::resolve_path;
 use crate::disk::etcd_db::EtcdFile;
@@ -54,7 +52,7 @@ where
 /// # Errors
 /// The ids cannot be changed, or the error of `work`.
 pub fn as_owner<T>(data_dir: &Path, work: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
-    let marker = marker_path(data_dir).metadata().ok();
+    let marker = migration::locate(data_dir).marker.metadata().ok();
     let Some(marker) = marker.filter(|marker| geteuid().is_root() && marker.uid() != 0) else {
         return work();
     };
@@ -120,7 +118,7 @@ pub fn find(
 /// # Errors
 /// The directory holds no store of ours, is in use, is damaged, or has an outdated WAL.
 pub fn read_store(data_dir: &Path, wal_root: Option<&Path>) -> Result<OfflineStore, String> {
-    let directory = keyspaces_path(data_dir).join(DEFAULT_NAME);
+    let directory = migration::locate(data_dir).keyspaces.join(DEFAULT_NAME);
     let paths = locate(data_dir, &directory, wal_root, Command::Export)?.paths;
     run(|io| async move {
         let store = OfflineStore::read(&io, &paths).await;
@@ -151,14 +149,17 @@ pub fn check_output(data_dir: Option<&Path>, path: &Path) -> Result<(), String> 
 
 /// Whether `data_dir` has a store of Ringbolt, in any layout, or one of etcd.
 fn has_store(data_dir: &Path) -> bool {
-    has_own_member(data_dir) || migration::has_store(data_dir) || etcd::has_data(data_dir)
+    has_own_member(data_dir)
+        || migration::locate(data_dir).has_old_store
+        || etcd::has_data(data_dir)
 }
 
 /// Whether the `resolved` path belongs to the store in `data_dir`, and is not merely beside it.
 fn is_in_store(data_dir: &Path, resolved: &Path) -> bool {
+    let store = migration::locate(data_dir);
     etcd::below_member(data_dir, resolved).is_some()
-        || resolved == resolve_path(&marker_path(data_dir))
-        || resolved.starts_with(resolve_path(&keyspaces_path(data_dir)))
+        || resolved == resolve_path(&store.marker)
+        || resolved.starts_with(resolve_path(&store.keyspaces))
 }
 
 /// As `find`, after it has locked the store in `data_dir` and checked that it has this keyspace.
@@ -179,7 +180,7 @@ pub fn locate(
     if let Some(next) = next {
         return Err(format!("{} holds no Ringbolt store; {next}", data_dir.display()));
     }
-    lock_marker(&marker_path(data_dir), directory)?;
+    lock_marker(&migration::locate(data_dir).marker, directory)?;
     if !Listing::of(directory)?.is_keyspace() {
         let next = "check its name. If it has its own data-dir, mount it and give that path";
         return Err(format!("{} holds no keyspace; {next}", directory.display()));

@@ -17,7 +17,7 @@ use ringbolt_engine::store::{MEMBER_FILE, listed_members};
 
 use super::pairing::Listing;
 use super::started::{self, STARTED};
-use super::{MEMBER, etcd, marker_path, wal_dir};
+use super::{MEMBER, etcd, migration, wal_dir};
 use crate::config::Config;
 use crate::config::initial_cluster::InitialCluster;
 use crate::log;
@@ -63,8 +63,8 @@ pub(super) fn asks_for_other_cluster(config: &Config, stored: &Members) -> bool 
 pub(super) fn warn_of_signs(config: &Config) {
     let member = config.data_dir.join(MEMBER);
     // A store of an earlier release has no record, but has always had the file `snap`.
-    let lacks_snap =
-        marker_path(&config.data_dir).starts_with(&member) && !etcd::is_kept_out(&member);
+    let lacks_snap = migration::locate(&config.data_dir).marker.starts_with(&member)
+        && !etcd::is_kept_out(&member);
     if lacks_snap || started::was_reset(&config.data_dir) {
         let message =
             format!("{SIGN}; its stored data is still served, and --initial-cluster is ignored");

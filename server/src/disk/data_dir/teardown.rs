@@ -1,9 +1,9 @@
 //! Removes a store that must not start: one that was not finished, or one that an undo gives up.
 //! The removal can itself be interrupted, and must not leave a part that looks like a whole store.
 //!
-//! Such a store is in `member.partial/`, or it is of layout 5 and its marker says `ringbolt
-//! unfinished`. The marker is the last file to go, so an interrupted removal can be repeated. Only
-//! its own files are removed: folders and the operator's files stay in the data directory.
+//! Such a store is in `member.partial/`, or is one of `migration::leftovers`. The marker is the
+//! last file to go, so an interrupted removal can be repeated. Only its own files are removed:
+//! folders and the operator's files stay in the data directory.
 //!
 //! A store with the file `KEEP` is set aside whole instead.
 
@@ -15,10 +15,11 @@ use ringbolt_io::process::{self, create_private_dir};
 
 use super::etcd::{self, Converted};
 use super::marker::{self, MARKER};
+use super::migration::{self, leftovers};
 use super::pairing::{ADOPT, DATA_RECORD, LOCK, Listing, PENDING, UNFINISHED, WAL_RECORD};
 use super::verdict::Pair;
 use super::{KEYSPACES, MEMBER, PARTIAL, UNSTARTED};
-use super::{files, handback, has_own_member, kept, marker_path, migration, started, unpaired};
+use super::{files, handback, has_own_member, kept, started, unpaired};
 use crate::process::fatal::io_error_text;
 
 /// A file that marks a store to be set aside instead of removed, because it may have writes that
@@ -40,7 +41,7 @@ impl Teardown {
     /// # Errors
     /// The directory is in use or cannot be written.
     pub fn lock(data_dir: &Path) -> Result<Teardown, String> {
-        let path = marker_path(data_dir);
+        let path = migration::locate(data_dir).marker;
         let marker = marker::open_locked(data_dir, path.parent().unwrap_or(data_dir))?;
         Ok(Teardown { marker, data_dir: data_dir.into(), is_kept: false })
     }
@@ -62,9 +63,7 @@ impl Teardown {
         let data_dir = &self.data_dir;
         files::sync_inherited(wal_root.into_iter().chain([data_dir.as_path()]));
         remove_leftovers(data_dir, wal_root)?;
-        if migration::is_needed(data_dir) {
-            migration::run(data_dir)?;
-        }
+        migration::run(data_dir)?;
         let member = data_dir.join(MEMBER);
         if Converted::read(&member)? != *record {
             record.write(&member)?;
@@ -83,25 +82,26 @@ impl Teardown {
     }
 }
 
-/// Whether an interrupted conversion, undo or restore of layout 5 has left files in `data_dir`.
+/// Whether an interrupted conversion, undo or restore has left files in `data_dir`.
 #[must_use]
 pub fn has_leftovers(data_dir: &Path) -> bool {
-    data_dir.join(PARTIAL).is_dir() || marker::is_unfinished(data_dir)
+    data_dir.join(PARTIAL).is_dir() || leftovers::exist(data_dir)
 }
 
 /// etcd's folder, if an interrupted conversion or undo has yet to rename it back to `member/`.
 #[must_use]
 pub fn withheld_folder(data_dir: &Path) -> Option<PathBuf> {
     let partial = data_dir.join(PARTIAL);
-    let kept = if marker::is_unfinished(data_dir) {
-        kept::ETCD.to_owned()
+    let kept = if let Some(kept) = leftovers::kept_name(data_dir) {
+        kept
     } else if partial.is_dir() && data_dir.join(etcd::GUARD).is_dir() {
         Converted::read(&partial).ok()?.kept
     } else {
         return None;
     };
-    let is_taken =
-        has_own_member(data_dir) || etcd::is_present(data_dir) || migration::has_store(data_dir);
+    let is_taken = has_own_member(data_dir)
+        || etcd::is_present(data_dir)
+        || migration::locate(data_dir).has_old_store;
     Some(data_dir.join(kept)).filter(|kept| kept.is_dir() && !is_taken)
 }
 
@@ -112,12 +112,7 @@ pub fn withheld_folder(data_dir: &Path) -> Option<PathBuf> {
 /// Another process has locked those files, or an I/O error, with advice for the operator.
 pub fn remove_leftovers(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
     handback::discard(data_dir, wal_root)?;
-    if marker::is_unfinished(data_dir) {
-        let _lock = marker::open_locked(data_dir, data_dir)?;
-        release_etcds_folder(data_dir)?;
-        files::remove_file(&data_dir.join(etcd::NEXT_NOTICE))?;
-        remove_store(data_dir, wal_root)?;
-    }
+    leftovers::remove(data_dir, wal_root)?;
     if data_dir.join(PARTIAL).is_dir() {
         let _lock = marker::open_locked(data_dir, &data_dir.join(PARTIAL))?;
         remove_partial(data_dir, wal_root)?;
@@ -142,18 +137,16 @@ pub fn return_to_etcd(data_dir: &Path, name: &str) -> Result<(), String> {
 pub fn clean_for_etcd(data_dir: &Path, wal_root: Option<&Path>) -> Result<(), String> {
     files::sync_inherited(wal_root.into_iter().chain([data_dir]));
     remove_leftovers(data_dir, wal_root)?;
-    if migration::is_needed(data_dir) && !migration::has_store(data_dir) {
-        let _lock = marker::open_locked(data_dir, data_dir)?;
-        files::remove_file(&data_dir.join(MARKER))?;
-    }
+    leftovers::remove_lone_marker(data_dir)?;
     release_etcds_folder(data_dir)
 }
 
-fn release_etcds_folder(data_dir: &Path) -> Result<(), String> {
+/// Renames a withheld folder back to `member/`, and lets etcd start if that is the only store.
+pub(super) fn release_etcds_folder(data_dir: &Path) -> Result<(), String> {
     if let Some(kept) = withheld_folder(data_dir) {
         etcd::put_back(data_dir, &kept)?;
     }
-    if etcd::is_present(data_dir) && !migration::has_store(data_dir) {
+    if etcd::is_present(data_dir) && !migration::locate(data_dir).has_old_store {
         etcd::lower_guard(data_dir)?;
     }
     Ok(())
@@ -207,7 +200,7 @@ fn set_wal_aside(wal: &Path) -> Result<PathBuf, String> {
 }
 
 /// Removes the keyspaces in `folder` with their separate WALs, and then its marker.
-fn remove_store(folder: &Path, wal_root: Option<&Path>) -> Result<(), String> {
+pub(super) fn remove_store(folder: &Path, wal_root: Option<&Path>) -> Result<(), String> {
     let keyspaces = folder.join(KEYSPACES);
     for keyspace in Listing::below(&keyspaces).iter().filter(|keyspace| keyspace.path.is_dir()) {
         if let Some(wal) = own_wal(keyspace, wal_root)? {

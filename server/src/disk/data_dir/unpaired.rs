@@ -23,7 +23,7 @@ use ringbolt_io::process;
 
 use super::pairing::{LOCK, Listing, Record};
 use super::verdict::{Pair, Verdict, WalFacts};
-use super::{DirectoryState, KEYSPACES, MEMBER, files, is_unstarted, started, wal_dir};
+use super::{DirectoryState, MEMBER, files, is_unstarted, migration, started, wal_dir};
 use crate::config::keyspace::Keyspace;
 use crate::config::{Config, resolve_path};
 use crate::log;
@@ -99,9 +99,10 @@ pub fn is_unpaired(name: &str) -> bool {
 
 /// Whether the directory of `keyspace` stays behind when `member/` is moved.
 pub fn is_outside(config: &Config, keyspace: &Keyspace) -> bool {
-    let below = |name| keyspace.directory.starts_with(config.data_dir.join(name));
-    let member = resolve_path(&config.data_dir.join(MEMBER));
-    !below(KEYSPACES) && !below(MEMBER) && !resolve_path(&keyspace.directory).starts_with(member)
+    let (directory, member) = (&keyspace.directory, config.data_dir.join(MEMBER));
+    !directory.starts_with(migration::paths::old_keyspaces(&config.data_dir))
+        && !directory.starts_with(&member)
+        && !resolve_path(directory).starts_with(resolve_path(&member))
 }
 
 fn store_id(member: &Path) -> Option<u64> {

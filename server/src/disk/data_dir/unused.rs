@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use super::pairing::{DATA_RECORD, Listing, WAL_RECORD};
 use super::verdict::WalFacts;
-use super::{keyspaces_path, migration, wal_dir};
+use super::{migration, wal_dir};
 use crate::config::keyspace::Fsync;
 use crate::config::notice::Notice;
 use crate::config::{Config, resolve_path};
@@ -15,10 +15,10 @@ use crate::process::fatal::quoted;
 /// Returns a warning for each unserved keyspace, unused WAL directory and ineffective setting.
 #[must_use]
 pub fn notices(config: &Config) -> Vec<Notice> {
-    let (config, mut notices) = (&migration::config_before(config), Vec::new());
+    let (config, mut notices) = (&migration::paths::config_before(config), Vec::new());
     let directories = wal_dir::keyspace_directories(config);
     let mut known: Vec<PathBuf> = directories.iter().map(|path| resolve_path(path)).collect();
-    for found in Listing::below(&keyspaces_path(&config.data_dir)) {
+    for found in Listing::below(&migration::locate(&config.data_dir).keyspaces) {
         if found.is_keyspace() && !known.contains(&resolve_path(&found.path)) {
             let wal = found.record(WAL_RECORD).ok().flatten().map(|record| record.path);
             known.extend(wal.clone());

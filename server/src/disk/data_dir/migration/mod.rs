@@ -1,7 +1,23 @@
-//! Moves a store of layouts 1 to 5 into `member/`.
+//! Reads the layouts before 8, and brings a data directory to layout 8.
 //!
-//! Those layouts have the store directly in the data directory. Scripts for etcd reset or restore a
-//! member by deleting or swapping `member/`, which works only if the whole store is in there.
+//! | layout | contents |
+//! |---|---|
+//! | 1 | a single member; every WAL is in its keyspace's directory |
+//! | 2 | the same, but some keyspace has a separate WAL directory (see `wal_dir`) |
+//! | 3 | the WAL entries and checkpoints of a cluster member; WALs are in either place |
+//! | 4 | the same, and entries and checkpoints may hold users and roles |
+//! | 5 | the same, and a WAL may hold packed batches |
+//! | 6 | the same, but the marker and `keyspaces/` are in `member/` |
+//! | 7 | the same, and entries and checkpoints may hold patches |
+//! | 8 | the same, and entries, checkpoints and the file `members` may be of a mixed cluster |
+//!
+//! A later layout can hold all that an earlier one can, so layouts 6 and 7 only get a new marker.
+//! Layouts 1 to 5 have the store directly in the data directory, and it has to move: scripts for
+//! etcd reset or restore a member by deleting or swapping `member/`, which works only if the whole
+//! store is in there. The releases that wrote those layouts refuse a `member/` that has no marker
+//! beside it, because they take it for a folder of etcd that they cannot read.
+//!
+//! `locate` finds a store of any layout without changing it, and `run` moves it:
 //!
 //! ```text
 //! member/ with the file snap ─► marker: layout 8 ─► rename keyspaces/ ─► rename the marker
@@ -12,148 +28,80 @@
 //! - MG4 While a plain file `member` is being replaced by the folder, `etcd::GUARD` keeps etcd from
 //!   starting.
 //!
+//! The other modules decide what must be known before that move, or without it:
+//! - `checks` tells whether an old store is the one to serve, and whether it can move.
+//! - `leftovers` removes what an interrupted command of layout 5 has left.
+//! - `notice` knows the plain file `member` of a conversion to layout 5.
+//! - `paths` translates between the old and the new paths of the keyspaces.
+//!
 //! `server/tests/member_folder.rs` tests each state, and `server/tests/power_cut/fixtures.rs`
 //! kills real starts.
 
-use std::fs::{self, Metadata};
-use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+pub(super) mod checks;
+pub mod leftovers;
+pub mod notice;
+pub mod paths;
 
-use ringbolt_io::process;
-use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use std::path::{Path, PathBuf};
 
 use super::marker::{self, MARKER};
 use super::pairing::Listing;
-use super::{DirectoryState, KEYSPACES, MEMBER, etcd, files, has_own_member, kept, nearby};
-use crate::config::Config;
+use super::{DirectoryState, KEYSPACES, MEMBER, files};
 use crate::log;
-use crate::process::fatal::{io_error_text, quoted};
+use crate::process::fatal::quoted;
 
-/// Whether `data_dir` has a marker or a store outside `member/`, and not one of an interrupted
-/// restore or conversion.
-#[must_use]
-pub fn is_needed(data_dir: &Path) -> bool {
-    (data_dir.join(MARKER).exists() && !marker::is_unfinished(data_dir)) || has_store(data_dir)
+/// The entries that layouts 1 to 5 have directly in the data directory, besides `member`.
+pub(super) const OLD_NAMES: [&str; 3] = [MARKER, KEYSPACES, notice::NEXT];
+
+/// Where the store of a data directory is, or where a new one belongs.
+pub struct Location {
+    /// The marker.
+    pub marker: PathBuf,
+    /// The folder with the directories of the keyspaces.
+    pub keyspaces: PathBuf,
+    /// Whether `keyspaces/` directly in the data directory holds data.
+    pub has_old_store: bool,
+    /// Whether there is a store or a marker outside `member/`, which `run` moves. Those of an
+    /// interrupted restore or conversion do not count.
+    pub must_move: bool,
 }
 
-/// Whether `keyspaces/` directly in `data_dir` holds data.
-pub(super) fn has_store(data_dir: &Path) -> bool {
+/// Finds the store in `data_dir`, whatever its layout. Changes nothing.
+#[must_use]
+pub fn locate(data_dir: &Path) -> Location {
+    let (member, outer) = (data_dir.join(MEMBER), data_dir.join(MARKER));
     let has_data = marker::default_store(data_dir) == DirectoryState::Member
         || Listing::below(&data_dir.join(KEYSPACES)).iter().any(Listing::is_keyspace);
-    has_data && !marker::is_unfinished(data_dir)
-}
-
-/// `config` with the paths that its keyspaces have until the migration.
-pub(super) fn config_before(config: &Config) -> Config {
-    let (mut before, data_dir) = (config.clone(), &config.data_dir);
-    if !is_needed(data_dir) || !data_dir.join(KEYSPACES).exists() || has_moved_in(data_dir) {
-        return before;
-    }
-    let inner = data_dir.join(MEMBER).join(KEYSPACES);
-    let keyspaces = before.keyspaces.iter_mut();
-    let paths = keyspaces.flat_map(|it| it.wal_dir.iter_mut().chain([&mut it.directory]));
-    for path in paths.chain(&mut before.wal_dir) {
-        if let Ok(rest) = path.strip_prefix(&inner) {
-            *path = data_dir.join(KEYSPACES).components().chain(rest.components()).collect();
-        }
-    }
-    before
-}
-
-/// Whether `member/` has a marker or keyspaces.
-fn has_moved_in(data_dir: &Path) -> bool {
-    let member = data_dir.join(MEMBER);
-    member.join(MARKER).exists()
-        || Listing::of(&member.join(KEYSPACES)).is_ok_and(|inner| !inner.names.is_empty())
-}
-
-/// Checks that the store in `data_dir` is the one to serve, and that it can be moved.
-pub(super) fn check(data_dir: &Path) -> Result<(), String> {
-    let (shown, member) = (data_dir.display(), data_dir.join(MEMBER));
-    let keyspaces = data_dir.join(KEYSPACES);
-    if etcd::is_kept_out(data_dir) {
-        nearby::check_not_inside(data_dir)?;
-    }
-    if has_moved_in(data_dir) || (etcd::has_data(data_dir) && is_member_newer(data_dir)) {
-        let aside = quoted(&data_dir.join(kept::next_aside(data_dir)));
-        let outer = [data_dir.join(MARKER), keyspaces].into_iter().filter(|path| path.exists());
-        return Err(format!(
-            "data directory {shown} holds two stores, in {MEMBER}/ and in {KEYSPACES}/. To serve \
-             the second, move {} out of the directory; serve the first with: mkdir {aside} && mv \
-             {} {aside}",
-            quoted(&member),
-            outer.map(|path| quoted(&path)).collect::<Vec<_>>().join(" ")
-        ));
-    }
-    let device = |path: &Path| path.metadata().map(|metadata| metadata.dev()).ok();
-    if is_mount_point(&member) || (member.is_dir() && device(&member) != device(data_dir)) {
-        return Err(format!(
-            "the store of data directory {shown} has to move into {}, which is another file \
-             system; unmount or remove that folder, or move {MARKER} and {KEYSPACES}/ into it",
-            member.display()
-        ));
-    }
-    let below = Listing::below(&keyspaces).into_iter().map(|keyspace| keyspace.path);
-    let below = below.filter(|_| !keyspaces.is_symlink());
-    below.chain([keyspaces.clone()]).try_for_each(|path| check_movable(&path))
-}
-
-/// Refuses to move a relative link, which would break, or a mount point, which would be back at its
-/// old path after a reboot.
-fn check_movable(path: &Path) -> Result<(), String> {
-    let refusal =
-        |what| Err(format!("{} has to move into {MEMBER}/, but is {what}", path.display()));
-    if is_mount_point(path) {
-        return refusal(
-            "a mount point; mount its file system outside the data directory, and replace the \
-             empty folder by a symbolic link to that absolute path"
-                .to_owned(),
-        );
-    }
-    match fs::read_link(path) {
-        Ok(target) if target.is_relative() => {
-            let target = path.canonicalize().map_err(|error| io_error_text(path, &error))?;
-            let (target, path) = (quoted(&target), quoted(path));
-            refusal(format!("a relative link; make it absolute with: ln -sfn {target} {path}"))
-        }
-        _ => Ok(()),
+    let must_move = (outer.exists() || has_data) && !leftovers::exist(data_dir);
+    let (inner, has_old_store) = (member.join(MARKER), must_move && has_data);
+    Location {
+        marker: if must_move && !inner.exists() { outer } else { inner },
+        keyspaces: if has_old_store { data_dir } else { &member }.join(KEYSPACES),
+        has_old_store,
+        must_move,
     }
 }
 
-fn is_mount_point(path: &Path) -> bool {
-    let found = statx(CWD, path, AtFlags::SYMLINK_NOFOLLOW, StatxFlags::empty());
-    found.is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
-}
-
-/// Whether etcd's folder was written or put there after the store last changed. Otherwise an
-/// earlier release has served the store beside it.
-fn is_member_newer(data_dir: &Path) -> bool {
-    let (member, keyspaces) = (data_dir.join(MEMBER), Listing::below(&data_dir.join(KEYSPACES)));
-    let own = keyspaces.iter().flat_map(|it| it.names.iter().map(|name| it.path.join(name)));
-    let own: Vec<PathBuf> = own.chain([data_dir.join(MARKER)]).collect();
-    let is_newer = |path: &Path, time: fn(Metadata) -> (i64, i64)| {
-        let of = |path: &Path| path.symlink_metadata().ok().map(time);
-        of(path) > own.iter().filter_map(|path| of(path)).max()
-    };
-    is_newer(&member.join(etcd::DB), |it| (it.mtime(), it.mtime_nsec()))
-        || is_newer(&member, |it| (it.ctime(), it.ctime_nsec()))
-}
-
-/// Migrates `data_dir`, or continues to. The caller holds the lock of its marker, which then is
-/// that of `member/`, and has called `files::sync_inherited`.
+/// Moves a store of layouts 1 to 5 into `member/`, or continues to. Does nothing if there is none.
+/// The caller holds the lock of its marker, which then is that of `member/`, and has called
+/// `files::sync_inherited`.
 ///
 /// # Errors
-/// As `check`, or an I/O error, formatted with advice for the operator.
+/// The store cannot be moved, or an I/O error, formatted with advice for the operator.
 pub fn run(data_dir: &Path) -> Result<(), String> {
+    let found = locate(data_dir);
+    if !found.must_move {
+        return Ok(());
+    }
     let (member, outer) = (data_dir.join(MEMBER), data_dir.join(MARKER));
-    if has_store(data_dir) {
-        check(data_dir)?;
+    if found.has_old_store {
+        checks::check(data_dir)?;
     } else if member.join(MARKER).exists() {
         // The outer marker has no store, and one was put into `member/` since. Only that marker
         // needs to go.
         return files::remove_file(&outer).and_then(|()| files::sync_directory(data_dir));
     }
-    make_member(data_dir)?;
+    notice::make_member(data_dir)?;
     files::with_room(data_dir, &outer, || marker::write(&outer, &marker::current_text()))?;
     if data_dir.join(KEYSPACES).exists() && !has_moved_in(data_dir) {
         files::rename(&data_dir.join(KEYSPACES), &member.join(KEYSPACES))?;
@@ -163,28 +111,37 @@ pub fn run(data_dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-/// Makes `member` a folder that etcd refuses (MG4).
-pub(super) fn make_member(data_dir: &Path) -> Result<(), String> {
+/// Whether `member/` has a marker or keyspaces.
+fn has_moved_in(data_dir: &Path) -> bool {
     let member = data_dir.join(MEMBER);
-    let is_converted = etcd::is_notice(&member);
-    if member.is_file() || (etcd::has_data(data_dir) && !has_own_member(data_dir)) {
-        etcd::raise_guard(data_dir)?;
-        if is_converted {
-            files::remove_file(&member)?;
-        } else {
-            let aside = data_dir.join(kept::next_aside(data_dir));
-            files::rename(&member, &aside)?;
-            // Log the folder's final path: the start goes on to move it into the new `member/`.
-            let inside = member.join(aside.file_name().unwrap_or_default());
-            let fields = vec![("moved-to", quoted(&inside).into())];
-            log::warn("member is not part of this store, and was set aside", fields);
-        }
+    member.join(MARKER).exists()
+        || Listing::of(&member.join(KEYSPACES)).is_ok_and(|inner| !inner.names.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::scratch::Scratch;
+
+    #[test]
+    fn a_store_is_located_before_during_and_after_its_move() {
+        let directory = Scratch::new("locate");
+        let path = &directory.0;
+        let check = |marker: &str, keyspaces: &str, must_move: bool| {
+            let found = locate(path);
+            let expected = (path.join(marker), path.join(keyspaces), must_move);
+            assert_eq!((found.marker, found.keyspaces, found.must_move), expected);
+        };
+        check("member/ringbolt", "member/keyspaces", false);
+        directory.write("keyspaces/default/mark", "");
+        directory.write(MARKER, marker::UNFINISHED_TEXT);
+        check("member/ringbolt", "member/keyspaces", false);
+        directory.write(MARKER, "ringbolt data 5\n");
+        check("ringbolt", "keyspaces", true);
+        assert_eq!(notice::make_member(path), Ok(()));
+        assert_eq!(files::rename(&path.join(KEYSPACES), &path.join("member/keyspaces")), Ok(()));
+        check("ringbolt", "member/keyspaces", true);
+        assert_eq!(run(path), Ok(()));
+        check("member/ringbolt", "member/keyspaces", false);
     }
-    files::with_room(data_dir, &member, || process::create_private_dir(&member))?;
-    etcd::keep_out(data_dir, &member)?;
-    if is_converted {
-        let record = member.join(etcd::CONVERTED);
-        files::with_room(data_dir, &record, || process::write_text(&record, ""))?;
-    }
-    etcd::lower_guard(data_dir)
 }
