@@ -1,6 +1,7 @@
 //! The limits and tuning constants of the server.
 //!
-//! "Under memory pressure" means that the memory budget is at `Pressure::ShrinkBuffers` or above.
+//! "Under memory pressure" means that `budget::policy` shrinks buffers. That module also defines
+//! the levels of `Pressure`.
 
 use std::time::Duration;
 

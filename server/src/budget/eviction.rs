@@ -24,11 +24,10 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime};
 use slab::Slab;
 
-use super::BudgetShare;
+use super::{BudgetShare, policy};
 use crate::limits::{
     EVICTION_ROUND_DIVISOR, EVICTION_ROUND_INTERVAL, NEWCOMER_BYTES_MAX, NEWCOMER_TIME_MAX,
-    NEWCOMERS_HELD_DIVISOR, RESIZE_BUSY_INTERVAL, RESIZE_GROWTH_DIVISOR, RESIZE_INTERVAL,
-    SOCKET_BYTES,
+    NEWCOMERS_HELD_DIVISOR, RESIZE_GROWTH_DIVISOR, RESIZE_INTERVAL, SOCKET_BYTES,
 };
 
 /// What eviction can end as a whole: a connection, or all watchers of a connection.
@@ -133,9 +132,8 @@ impl BudgetShare {
             let kernel = self.budget.kernel_bytes.load(Ordering::Relaxed);
             let empty = self.budget.sockets_count.load(Ordering::Relaxed) * SOCKET_BYTES;
             let held = self.budget.charged_bytes() + kernel.saturating_sub(empty);
-            let is_short = held > allowed + allowed / 8 && memory().is_short(kernel);
-            let mut interval =
-                if held + empty > allowed / 4 { RESIZE_BUSY_INTERVAL } else { RESIZE_INTERVAL };
+            let is_short = policy::may_evict(held, allowed) && memory().is_short(kernel);
+            let mut interval = policy::resize_interval(held + empty, allowed);
             if is_short {
                 // The first round evicts nothing. It only publishes this share's size classes to
                 // the other shares.

@@ -4,22 +4,15 @@
 //! plain cells and publishes its total in blocks, so that a call costs no atomic write. Memory is
 //! charged once, where it is allocated, and released where it is freed.
 //!
-//! Watchers live as long as their clients like, so they have a limit of their own and raise no
-//! pressure. The part of the budget that they leave is the *room*. As the room fills, senders are
-//! made to wait, and then calls are ended (*shed*):
-//!
-//! | used | [`Pressure`] | effect, in addition to those above |
-//! |---|---|---|
-//! | 1/4 | `ShrinkBuffers` | send queues, Range buffers and watch responses shrink |
-//! | 1/2 | `Wait` | large requests and results wait (`waiting`); busy connections are not read |
-//! | 7/8 | `Shed` | the connections that hold the most lose calls (`shedding`) |
-//! | all | `Exhausted` | new connections are temporary; those that hold much get no new calls |
+//! `policy` decides what the server does as the budget fills. Senders first wait (`waiting`), and
+//! then the clients that hold the most lose calls (`shedding`).
 //!
 //! The size of the budget is derived from the free memory (`size`), and `eviction` ends the clients
 //! that no longer fit. Consensus, lease expiry and compaction are never charged. Design:
 //! docs/decisions/memory.md.
 
 mod eviction;
+pub mod policy;
 mod refusal;
 mod shedding;
 mod size;
@@ -37,6 +30,7 @@ use ringbolt_io::MonoTime;
 
 use self::eviction::{Census, Occupants};
 pub use self::eviction::{Occupancy, Occupant};
+use self::policy::Fill;
 pub use self::refusal::{ADVICE, REFUSALS, Refusal};
 pub use self::shedding::{Holder, Registration};
 use self::shedding::{Holders, LargestHolders};
@@ -47,8 +41,7 @@ pub use self::waiting::{Need, Pace, WaitingResponses};
 use self::waiting::{Overdraft, Queue};
 use crate::limits::{
     BUDGET_BLOCK_BYTES_MAX, BUDGET_BLOCKS_PER_SHARE, IN_PROCESS_ALLOWANCE_BYTES,
-    RESPONSE_ALLOWANCE_INTERVAL, RESPONSE_EXEMPT_BYTES, SHRINK_BUFFERS_BYTES_MAX,
-    SMALL_HOLDER_BYTES,
+    RESPONSE_ALLOWANCE_INTERVAL,
 };
 
 /// The category of a memory charge.
@@ -71,22 +64,6 @@ pub const OWNERS: [(Owner, &str); 4] = [
     (Owner::Output, "output"),
     (Owner::Watchers, "watchers"),
 ];
-
-/// How full the room (the budget without the watchers) is, named by the server's reaction. Each
-/// level includes the lower ones.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Pressure {
-    /// None of the levels below is reached.
-    Normal,
-    /// At least 1/4 is used, or `SHRINK_BUFFERS_BYTES_MAX`.
-    ShrinkBuffers,
-    /// At least 1/2 is used.
-    Wait,
-    /// At least 7/8 is used.
-    Shed,
-    /// All of it is used.
-    Exhausted,
-}
 
 /// Charged bytes, indexed by [`Owner`].
 pub type Usage = [usize; 4];
@@ -263,7 +240,7 @@ impl BudgetShare {
     }
 
     /// Replaces a charge of `before` bytes with one of `after` bytes. A charge never fails; callers
-    /// check the pressure instead.
+    /// ask `policy` instead.
     #[inline]
     pub fn recharge(&self, owner: Owner, before: usize, after: usize) {
         if before != after {
@@ -278,53 +255,34 @@ impl BudgetShare {
         std::array::from_fn(|index| self.usage[index].get())
     }
 
-    /// The bytes charged for everything but watchers, and the room for them: the part of the budget
-    /// that the watchers leave. Both cover the whole process.
+    /// How full the budget of the whole process is, which `policy` decides by.
     #[inline]
     #[must_use]
-    pub fn used_and_room(&self) -> (usize, usize) {
-        let watchers = self.watchers.total(&self.budget.watchers);
-        // The room is at least a quarter of the budget: watchers may have been admitted when the
-        // budget was larger, and must not stop all calls.
-        let bytes = self.bytes();
-        (self.others.total(&self.budget.others), bytes.saturating_sub(watchers).max(bytes / 4))
-    }
-
-    /// The pressure level of the whole process.
-    #[inline]
-    #[must_use]
-    pub fn pressure(&self) -> Pressure {
-        match self.used_and_room() {
-            (used, room) if used < SHRINK_BUFFERS_BYTES_MAX.min(room / 4) => Pressure::Normal,
-            (used, room) if used < room / 2 => Pressure::ShrinkBuffers,
-            (used, room) if used < room - room / 8 => Pressure::Wait,
-            (used, room) if used < room => Pressure::Shed,
-            _ => Pressure::Exhausted,
+    pub fn fill(&self) -> Fill {
+        Fill {
+            budget_bytes: self.bytes(),
+            watcher_bytes: self.watchers.total(&self.budget.watchers),
+            used_bytes: self.others.total(&self.budget.others),
         }
     }
 
-    /// Whether a quarter of the room would still be free after `bytes` more. It is for memory that
-    /// cannot wait, and always true up to `RESPONSE_EXEMPT_BYTES`.
-    #[must_use]
-    pub fn has_capacity(&self, bytes: usize) -> bool {
-        let (used, room) = self.used_and_room();
-        bytes <= RESPONSE_EXEMPT_BYTES || used.saturating_add(bytes) < room - room / 4
-    }
-
-    /// Whether this share's calls take over a quarter of the room, at a pressure at which clients
-    /// are about to be shed.
+    /// Whether the budget is overloaded, and this share's calls are a large part of the cause.
     #[must_use]
     pub fn are_calls_excessive(&self) -> bool {
-        self.pressure() >= Pressure::Shed
-            && self.usage[Owner::Calls as usize].get() > self.used_and_room().1 / 4
+        self.fill().are_calls_excessive(self.usage[Owner::Calls as usize].get())
     }
 
-    /// Whether the pressure is so high that calls are about to be ended (`Shed`), and unsent
-    /// responses take more than a quarter of the room.
+    /// Whether the budget is overloaded, and unsent responses are a large part of the cause.
     #[inline]
     #[must_use]
     pub fn is_output_excessive(&self) -> bool {
-        self.pressure() >= Pressure::Shed && !self.has_output_room()
+        self.fill().is_output_excessive(|| self.output_bytes())
+    }
+
+    /// Whether responses that wait for memory may be sent.
+    #[must_use]
+    pub fn has_output_room(&self) -> bool {
+        self.fill().has_output_room(self.output_bytes())
     }
 
     /// Whether an in-process call, which has no connection of its own, may take `bytes` although
@@ -341,24 +299,10 @@ impl BudgetShare {
         is_granted
     }
 
-    /// Whether a quarter of the room is free, or unsent responses take no more than a quarter.
-    #[must_use]
-    pub fn has_output_room(&self) -> bool {
-        let (used, room) = self.used_and_room();
+    /// The unsent responses of the whole process.
+    fn output_bytes(&self) -> usize {
         let elsewhere = self.budget.output.load(Ordering::Relaxed) - self.published_output.get();
-        used < room - room / 4 || elsewhere + self.usage[Owner::Output as usize].get() <= room / 4
-    }
-
-    /// Whether a stream whose watchers hold `held_bytes` may create another. Watchers may take 5/8
-    /// of the budget. A further eighth is kept for streams that hold little.
-    #[must_use]
-    pub fn admits_watcher(&self, held_bytes: usize) -> bool {
-        let (eighths, pressure) = match held_bytes <= SMALL_HOLDER_BYTES {
-            true => (6, Pressure::Exhausted),
-            false => (5, Pressure::Shed),
-        };
-        self.watchers.total(&self.budget.watchers) < self.bytes() / 8 * eighths
-            && self.pressure() < pressure
+        elsewhere + self.usage[Owner::Output as usize].get()
     }
 
     #[inline]
@@ -391,7 +335,7 @@ impl BudgetShare {
         self.publish_output(self.usage[Owner::Output as usize].get());
         if has_fallen {
             self.queues.iter().for_each(Queue::wake);
-        } else if self.pressure() >= Pressure::Shed {
+        } else if self.fill().is_overloaded() {
             self.holders.wake();
         }
     }

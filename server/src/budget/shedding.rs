@@ -15,11 +15,9 @@ use ringbolt_io::Io;
 use ringbolt_io::local::Notify;
 use slab::Slab;
 
-use super::{BudgetShare, Pressure};
-use crate::limits::{
-    SHED_CHECKS, SHED_CHECKS_EXHAUSTED, SHED_IDLE_INTERVAL, SHED_INTERVAL, SMALL_HOLDER_BYTES,
-    SMALL_HOLDER_EXHAUSTED_BYTES,
-};
+use super::BudgetShare;
+use super::policy::Overload;
+use crate::limits::{SHED_IDLE_INTERVAL, SHED_INTERVAL};
 
 /// A client that can be made to give up memory.
 pub trait Holder {
@@ -88,29 +86,22 @@ impl BudgetShare {
     }
 
     async fn check_pressure(self: Rc<Self>, io: Io) {
-        // For how many checks in a row the pressure has been at `Shed`, and at `Exhausted`.
-        let (mut high, mut exhausted) = (0, 0);
+        let mut overload = None;
         while !self.holders.all.borrow().is_empty() {
             if self.is_starved(io.now()) {
                 self.live_holders().iter().for_each(|holder| holder.shed_stalled());
             }
-            let pressure = self.pressure();
-            if pressure < Pressure::Shed {
-                if std::mem::take(&mut high) > 0 {
+            let before = overload;
+            overload = Overload::after(before, self.fill());
+            if let Some(overload) = overload {
+                self.shed_above(overload.spared_bytes());
+                io.sleep(SHED_INTERVAL).await;
+            } else {
+                if before.is_some() {
                     self.budget.largest_holders.update(self.id, 0);
                 }
-                exhausted = 0;
                 io.timeout(SHED_IDLE_INTERVAL, self.holders.changed.notified()).await;
-                continue;
             }
-            high += 1;
-            exhausted = if pressure == Pressure::Exhausted { exhausted + 1 } else { 0 };
-            self.shed_above(match (high >= SHED_CHECKS, exhausted >= SHED_CHECKS_EXHAUSTED) {
-                (true, true) => SMALL_HOLDER_EXHAUSTED_BYTES,
-                (true, false) | (false, true) => SMALL_HOLDER_BYTES,
-                (false, false) => usize::MAX,
-            });
-            io.sleep(SHED_INTERVAL).await;
         }
         self.budget.largest_holders.update(self.id, 0);
         self.holders.is_checked.set(false);
@@ -120,8 +111,7 @@ impl BudgetShare {
         self.holders.all.borrow().iter().filter_map(|(_, holder)| holder.upgrade()).collect()
     }
 
-    /// Sheds from the holders of more than `spared_bytes`, largest first, until a quarter of the
-    /// room is free.
+    /// Sheds from the holders of more than `spared_bytes`, largest first, until enough is free.
     fn shed_above(&self, spared_bytes: usize) {
         let sized = self.live_holders().into_iter().map(|holder| (holder.held_bytes(), holder));
         let mut holders: Vec<_> = sized.collect();
@@ -130,8 +120,7 @@ impl BudgetShare {
         holders.retain(|(bytes, _)| *bytes > spared_bytes && *bytes >= largest / 2);
         holders.sort_by_key(|(bytes, _)| Reverse(*bytes));
         for (bytes, holder) in holders {
-            let (used, room) = self.used_and_room();
-            let excess = used.saturating_sub(room - room / 4);
+            let excess = self.fill().bytes_to_shed();
             if excess == 0 {
                 return;
             }

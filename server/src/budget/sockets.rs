@@ -1,7 +1,7 @@
 //! The kernel's memory for the clients' sockets, which a control group counts against the process.
 //!
 //! Measuring a socket is a system call, so a socket is measured only if it has moved data, or held
-//! some the last time. This memory does not count towards the budget's `Pressure`. It can only
+//! some the last time. This memory does not count towards the budget's `Fill`. It can only
 //! trigger `eviction`.
 
 use std::cell::{Cell, RefCell};

@@ -1,4 +1,4 @@
-//! The levels of the budget, and waiting and shedding over two shares in simulated time.
+//! The charges and size of the budget, and waiting and shedding over two shares in simulated time.
 
 use std::cell::RefCell;
 use std::time::Duration;
@@ -26,19 +26,16 @@ fn with_shares(test: impl AsyncFnOnce(Io, [Rc<BudgetShare>; 2]) + 'static) {
     assert!(world.run_until(Duration::from_secs(60), |_| done.get()), "the test hangs");
 }
 
-/// The pressure levels are fractions of the part of the budget that the watchers leave.
+/// The room is the part of the budget that the watchers leave.
 #[test]
-fn pressure_levels() {
-    use Pressure::{Exhausted, Normal, Shed, ShrinkBuffers, Wait};
+fn watchers_take_room_and_other_charges_use_it() {
     let share = BudgetShare::new(1600);
     let _watchers = Charge::new(&share, Owner::Watchers, 800);
-    let levels = [0, 199, 200, 399, 400, 699, 700, 799, 800].map(|bytes| {
-        let _charge = Charge::new(&share, Owner::Output, bytes);
-        share.pressure()
-    });
-    let (shrink, full) = (ShrinkBuffers, Exhausted);
-    assert_eq!(levels, [Normal, Normal, shrink, shrink, Wait, Wait, Shed, Shed, full]);
-    assert_eq!((share.pressure(), share.usage()), (Normal, [0, 0, 0, 800]));
+    let output = Charge::new(&share, Owner::Output, 700);
+    assert_eq!(share.fill().used_and_room(), (700, 800));
+    assert!(share.is_output_excessive() && !share.are_calls_excessive());
+    drop(output);
+    assert_eq!((share.fill().used_and_room(), share.usage()), ((0, 800), [0, 0, 0, 800]));
 }
 
 /// Each of many shares sees the charges of all, never too few and at most 1/64 too many.
@@ -47,25 +44,12 @@ fn all_shares_charge_one_budget() {
     let budget = Budget::new(64 << 20, None, 64);
     let shares: Vec<_> = (0..64).map(|_| budget.share()).collect();
     let charges: Vec<_> = shares.iter().map(|it| Charge::new(it, Owner::Calls, MIB)).collect();
-    let (used, room) = shares[0].used_and_room();
+    let (used, room) = shares[0].fill().used_and_room();
     assert!((64 * MIB..=65 * MIB).contains(&used) && room == 64 * MIB, "{used} of {room}");
     drop(charges);
-    assert!(shares[0].used_and_room().0 <= MIB);
+    assert!(shares[0].fill().used_and_room().0 <= MIB);
     drop(shares);
-    assert_eq!(budget.share().used_and_room().0, 0);
-}
-
-/// Streams with many watchers leave room for a newcomer, and watchers leave room for calls.
-#[test]
-fn watchers_leave_room_for_small_holders() {
-    let share = BudgetShare::new(800);
-    let mut watchers = Charge::new(&share, Owner::Watchers, 499);
-    let admits = || [SMALL_HOLDER_BYTES + 1, 0].map(|held| share.admits_watcher(held));
-    assert_eq!(admits(), [true, true]);
-    watchers.set(500);
-    assert_eq!(admits(), [false, true]);
-    watchers.set(600);
-    assert_eq!((admits(), share.pressure()), ([false, false], Pressure::Normal));
+    assert_eq!(budget.share().fill().used_and_room().0, 0);
 }
 
 /// A process with this limit, whose stores leave `free_mib`.
@@ -154,7 +138,11 @@ fn clients_give_way_to_a_growing_store() {
             let held: Vec<_> = clients.iter().map(|(it, _)| it.held_bytes() / MIB).collect();
             assert_eq!((held, shares[1].bytes()), (left.to_vec(), 20 * MIB));
             drop(overdraft);
-            assert_eq!(shares[0].used_and_room().0, others * MIB, "it releases what it counted");
+            assert_eq!(
+                shares[0].fill().used_and_room().0,
+                others * MIB,
+                "it releases what it counted"
+            );
         });
     }
 }
@@ -179,7 +167,7 @@ fn a_passing_request_is_not_evicted_with_a_crowd_of_its_size() {
             free.store(40, Ordering::Relaxed);
             io.sleep(Duration::from_millis(200)).await;
             assert_eq!(new.iter().all(|(it, _)| it.held_bytes() > 0), is_spared, "{share} {count}");
-            assert!(shares[0].used_and_room().0 < 24 * MIB);
+            assert!(shares[0].fill().used_and_room().0 < 24 * MIB);
         });
     }
 }
@@ -205,7 +193,8 @@ fn every_waiter_is_served() {
         assert!(first.reserve(&io, Need::Result, MIB).await.is_overdraft());
         granted.take();
         io.sleep(SETTLE).await;
-        assert_eq!((sizes(), first.pressure()), (vec![200], Pressure::Wait));
+        assert_eq!(sizes(), [200]);
+        assert!(first.fill().must_pause_busy_connections() && !first.fill().is_overloaded());
         drop(full);
         io.sleep(Duration::from_secs(1)).await;
         assert_eq!((sizes(), second.is_starved(io.now())), (vec![200, 2], true));

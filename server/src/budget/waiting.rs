@@ -1,8 +1,7 @@
 //! Large requests and results wait for room in the budget.
 //!
 //! - BU1 A reservation covers the whole request or result, so one that has begun can always finish.
-//! - BU2 Reservations are granted, smallest first, while they keep the pressure below `Wait`. Small
-//!   ones may go a little further, so that they do not wait for large ones.
+//! - BU2 Reservations are granted, smallest first, while `Fill::fits_reservation` allows it.
 //! - BU3 Beyond that, the process has one *overdraft* for requests and one for results: a
 //!   reservation that is granted although the budget has no room. It goes to the oldest waiter of
 //!   all shards, whatever its size, so no call waits for ever. There are two because a call holds
@@ -21,7 +20,7 @@ use ringbolt_io::{Io, MonoTime};
 use super::{BudgetShare, Charge, Owner};
 use crate::limits::{
     BUDGET_POLL_INTERVAL, OVERDRAFT_DIVISOR, PACE_BYTES_MIN, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES,
-    SMALL_RESERVATION_DIVISOR, TINY_RESULT_BYTES,
+    TINY_RESULT_BYTES,
 };
 
 /// What a reservation is for.
@@ -107,11 +106,7 @@ impl BudgetShare {
         if bytes <= RESPONSE_EXEMPT_BYTES {
             return Some(Charge::new(self, Owner::Calls, bytes));
         }
-        let fits = |more: usize| {
-            let (used, room) = self.used_and_room();
-            let is_small = bytes <= room / SMALL_RESERVATION_DIVISOR;
-            used.saturating_add(more) < if is_small { room / 3 * 2 } else { room / 2 }
-        };
+        let fits = |uncharged_bytes| self.fill().fits_reservation(bytes, uncharged_bytes);
         // Check again after charging, in case another shard has passed the first check at the same
         // time.
         fits(bytes).then(|| Charge::new(self, Owner::Calls, bytes)).filter(|_| fits(0))

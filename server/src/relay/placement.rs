@@ -16,7 +16,7 @@ use crate::api::web::{HttpServer, Policy};
 use crate::budget::{Budget, BudgetShare};
 use crate::codec::http2;
 use crate::config::Config;
-use crate::limits::{HANDOFF_BUDGET_BYTES, SPARE_SHARDS_MIN};
+use crate::limits::SPARE_SHARDS_MIN;
 use crate::log;
 use crate::net::socket::{Session, Socket};
 use crate::rpc::connection::{Connection, Connections};
@@ -214,7 +214,7 @@ impl RemoteKeyspaces {
                 Handoff::Connection { keyspace, id, socket, session, client } => {
                     let remote = self.keyspaces.borrow().get(&keyspace).cloned();
                     let remote = remote.expect("a channel is opened before its connections arrive");
-                    let (used, room) = remote.context.share.used_and_room();
+                    let adoptions_max = remote.context.share.fill().adoptions_max();
                     match io.adopt(socket) {
                         Ok(stream) => remote.serve(&io, id, Socket::new(stream, session), client),
                         Err(error) => {
@@ -226,7 +226,7 @@ impl RemoteKeyspaces {
                     // A connection's first read is charged only when its task runs. So let the new
                     // tasks run before adopting more connections than the free budget can bear.
                     adopted += 1;
-                    if adopted > room.saturating_sub(used) / HANDOFF_BUDGET_BYTES {
+                    if adopted > adoptions_max {
                         io.yield_foreground().await;
                         io.defer().await;
                         adopted = 0;

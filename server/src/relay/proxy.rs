@@ -22,7 +22,7 @@ use crate::api::metrics::request_stages::warn_if_slow;
 use crate::api::metrics::rpc::RpcMetrics;
 use crate::api::services::predecode;
 use crate::api::web::Handler;
-use crate::budget::{BudgetShare, Charge, Owner, Pressure};
+use crate::budget::{BudgetShare, Charge, Owner};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::{Request, Response};
 use crate::limits::{
@@ -201,8 +201,7 @@ impl Proxy {
     /// read, nor for a call with a token, because it has no space for the user's name.
     fn is_worth_a_draft(&self, command: &Command, size: usize) -> bool {
         let has_token = self.metadata.borrow().iter().any(|(name, _)| TOKEN_FIELDS.contains(name));
-        let has_room =
-            size <= RELAY_DRAFT_BYTES_MAX && self.share.pressure() < Pressure::ShrinkBuffers;
+        let has_room = size <= RELAY_DRAFT_BYTES_MAX && self.share.fill().allows_relay_copies();
         has_room && !is_read(command) && !has_token
     }
 
@@ -303,9 +302,9 @@ impl Proxy {
     /// charged on both shards, so under memory pressure the receipt is sent at once.
     fn return_receipt(&self, bytes: usize) {
         let receipt = RelayRequest::Receipt(bytes);
-        match self.share.pressure() {
-            Pressure::Normal => self.out.push_lazily(&self.io, receipt, RELAY_RECEIPT_DELAY),
-            _ => self.out.push(receipt),
+        match self.share.fill().allows_relay_copies() {
+            true => self.out.push_lazily(&self.io, receipt, RELAY_RECEIPT_DELAY),
+            false => self.out.push(receipt),
         }
     }
 
@@ -446,7 +445,7 @@ impl ProxyStream {
         while let Some(Part { total, payload }) = self.next_part() {
             bytes += payload.size();
             self.forward(payload.size(), |responder| responder.send_part(total, payload));
-            if bytes >= CHUNKED_SLICE_BYTES || self.share.pressure() > Pressure::Normal {
+            if bytes >= CHUNKED_SLICE_BYTES || self.share.fill().must_shrink_buffers() {
                 return;
             }
         }

@@ -34,7 +34,7 @@ use super::{
     Call, CallEvent, ClientInfo, LocalFuture, Metadata, Requests, Responder, Service, StreamClosed,
     overload_status, sampled,
 };
-use crate::budget::{BudgetShare, Charge, Owner, Pressure};
+use crate::budget::{BudgetShare, Charge, Owner};
 use crate::codec::grpc::framing::check_size;
 use crate::codec::grpc::{Code, Status};
 use crate::limits::{
@@ -275,7 +275,7 @@ impl CallReceiver {
         let share = &self.exchange.share;
         match size {
             Some(size) if size == chunk.len() => return Some(chunk),
-            Some(size) if !share.has_capacity(size) || self.exchange.refuses(size) => {
+            Some(size) if !share.fill().has_capacity(size) || self.exchange.refuses(size) => {
                 self.fail(overload_status(Reason::TooManyRequests, self.exchange.method));
             }
             Some(size) => {
@@ -339,7 +339,7 @@ impl Exchange {
 
     /// Whether the response stream gets less credit, because of memory pressure.
     pub fn is_low_on_memory(&self) -> bool {
-        self.share.pressure() >= Pressure::ShrinkBuffers
+        self.share.fill().must_shrink_buffers()
     }
 
     /// Whether a response of `bytes` must be refused, because unsent responses already fill the

@@ -26,7 +26,7 @@ use super::outbox::Outbox;
 use super::state::{FanOut, Waiters};
 use super::timing::Marks;
 use super::{Bundle, ClientInfo, DecodedRequest, DecodedResponse};
-use crate::budget::{BudgetShare, Charge, Owner, Pressure};
+use crate::budget::{BudgetShare, Charge, Owner};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::Response;
 use crate::codec::http2::StreamClosed;
@@ -363,7 +363,7 @@ impl RemoteCall {
     pub fn has_capacity(&self) -> bool {
         let (bytes, chunks) = self.in_flight.get();
         let low_memory = match &self.origin {
-            Origin::Relay(table) => table.share.pressure() >= Pressure::ShrinkBuffers,
+            Origin::Relay(table) => table.share.fill().must_shrink_buffers(),
             Origin::InProcess(exchange) => exchange.is_low_on_memory(),
         };
         let limit =

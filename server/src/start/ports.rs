@@ -28,7 +28,7 @@ pub fn usage_source(contexts: &PortContexts, local: Rc<Connections>) -> UsageSou
     let (home, share) = (contexts.home.clone(), contexts.client.share.clone());
     Box::new(move || {
         let (used, used_remote) = (share.usage(), home.usage());
-        let (used_by_all, room) = share.used_and_room();
+        let (used_by_all, room) = share.fill().used_and_room();
         ClientUsage {
             connections_home: local.open_count(),
             connections_remote: home.connections_open(),

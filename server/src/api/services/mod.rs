@@ -62,7 +62,7 @@ use self::role::MonitoredStreams;
 use self::writes::PendingWrite;
 use crate::api::auth::AuthSettings;
 use crate::api::metrics::KeyCounts;
-use crate::budget::{ADVICE, BudgetShare, Charge, Need, Owner, Pressure, Refusal};
+use crate::budget::{ADVICE, BudgetShare, Charge, Need, Owner, Refusal};
 use crate::codec::grpc::{Code, Status, decode, sanitize};
 use crate::limits::{TASK_BYTES, WATCH_RESPONSE_BYTES, WATCH_RESPONSE_LOW_MEMORY_BYTES};
 use crate::rpc::timing::{Awaited, Wait};
@@ -169,7 +169,7 @@ impl Keyspace {
 
     /// Whether so much of the memory budget is used that buffers should shrink.
     fn is_under_pressure(&self) -> bool {
-        self.share.pressure() >= Pressure::ShrinkBuffers
+        self.share.fill().must_shrink_buffers()
     }
 
     /// The target size of a watch response or of one of its chunks.

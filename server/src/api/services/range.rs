@@ -18,7 +18,7 @@ use super::large::encoder::{ChunkEncoder, encode_range};
 use super::large::list::{self, EncodedList};
 use super::large::message::{self, MessageSource};
 use super::{Keyspace, access, check_canceled, kv, large, until_client_gone};
-use crate::budget::{Charge, Need, Pressure};
+use crate::budget::{Charge, Need};
 use crate::codec::grpc::Status;
 use crate::limits::{LIST_BUFFER_BYTES_MAX, LIST_PIN_TIME_MAX, RANGE_CHUNK_BYTES};
 use crate::rpc::error::status_of;
@@ -66,7 +66,7 @@ pub(super) async fn reserve_sorted(
 #[inline]
 pub(super) fn needs_turn(keyspace: &Keyspace, range: &RangeRequest) -> bool {
     !range.range_end.is_empty()
-        && keyspace.share.pressure() >= Pressure::Wait
+        && keyspace.share.fill().must_queue_large_lists()
         && is_large_list(&keyspace.replica.state(), range)
 }
 

@@ -561,7 +561,7 @@ impl WatchStream {
     /// The size up to which events go in one response, without being streamed in copied chunks.
     fn response_bytes_max(&self) -> usize {
         let has_room = !self.keyspace.is_under_pressure()
-            && self.keyspace.share.has_capacity(WATCH_NARROW_RESPONSE_BYTES);
+            && self.keyspace.share.fill().has_capacity(WATCH_NARROW_RESPONSE_BYTES);
         if has_room && !self.dirty.is_wide() {
             WATCH_NARROW_RESPONSE_BYTES
         } else {
@@ -622,7 +622,7 @@ impl WatchStream {
         let mut fields = WatchResponse { watch_id, ..WatchResponse::default() };
         let count = batch.count();
         let limit = self.fragment_bytes_max();
-        if !self.keyspace.share.has_capacity(batch.size()) {
+        if !self.keyspace.share.fill().has_capacity(batch.size()) {
             // The batch is already compacted, so it cannot be streamed from the store. On
             // `Unavailable`, clients reopen the stream instead of canceling its watchers.
             let status = status_of(Reason::MemoryBudget);

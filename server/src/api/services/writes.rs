@@ -282,7 +282,7 @@ fn wait_to_catch_up(keyspace: &Rc<Keyspace>, write: Write, denial: Status) {
     // The caller may be unauthenticated, so its command waits in encoded form and is charged to the
     // budget. Decoded, it can be sixty times as large.
     let encoded = access::may_lag(keyspace).then(|| write.command.encode());
-    let Some(encoded) = encoded.filter(|it| keyspace.share.has_capacity(it.len())) else {
+    let Some(encoded) = encoded.filter(|it| keyspace.share.fill().has_capacity(it.len())) else {
         return write.reject(denial);
     };
     let was_full = keyspace.replica.state().admit(&write.command) == Err(Reason::NoSpace);

@@ -15,7 +15,7 @@ use super::limits::{DISCARDED_BYTES_MAX, IDLE_TIME_MAX, REQUEST_TIME_MAX, WRITE_
 use super::policy::Decision;
 use super::server::{Handler, HttpServer};
 use crate::api::gateway::{Input, Output};
-use crate::budget::{Charge, Owner, Pressure, Refusal};
+use crate::budget::{Charge, Owner, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::{Request, Response};
 use crate::codec::http1::limits::{BODY_BYTES_MAX, HEAD_BYTES_MAX};
@@ -199,7 +199,7 @@ impl<'a> Reader<'a> {
     }
 
     async fn fill_within(&mut self, limit: std::time::Duration) -> Result<(), End> {
-        if self.client.share.pressure() == Pressure::Exhausted {
+        if self.client.share.fill().refuses_partial_requests() {
             // The budget is exhausted, so only a small request, such as a probe, may wait for its
             // remaining bytes.
             self.received.shrink_to_fit();
@@ -312,7 +312,7 @@ impl<'a> Writer<'a> {
     /// Writes `parts`, after the head if that is still queued.
     pub(super) async fn write(&mut self, mut parts: Vec<Bytes>) -> Result<(), StreamClosed> {
         parts.splice(0..0, self.head.take());
-        let is_low_on_memory = || self.client.share.pressure() >= Pressure::Shed;
+        let is_low_on_memory = || self.client.share.fill().must_end_slow_readers();
         while !parts.is_empty() {
             let rest = parts.split_off(parts.len().min(SEND_SLICES_MAX));
             let mut write = pin!(self.socket.write(parts));

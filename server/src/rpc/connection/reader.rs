@@ -10,7 +10,7 @@ use ringbolt_io::limits::READ_BYTES_MAX;
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{Method, Mode};
 
-use crate::budget::{Charge, Owner, Pressure, Refusal};
+use crate::budget::{Charge, Owner, Refusal};
 use crate::codec::grpc::{Code, Kind, Status, respond};
 use crate::codec::http2::{ErrorCode, Event, Head, StreamId};
 use crate::limits::{
@@ -68,7 +68,7 @@ pub(super) async fn read(state: &Rc<ConnectionState>, stream: &Socket, first: By
 
 /// Whether the calls that have already been read must wait too, because memory is short.
 fn must_pause_dispatch(state: &ConnectionState) -> bool {
-    if state.context.share.pressure() < Pressure::Wait {
+    if !state.context.share.fill().must_pause_busy_connections() {
         return state.awaits_reads() && state.must_pause_reads();
     }
     state.must_pause_reads() || (state.has_output_backpressure() && !state.closed.get())

@@ -9,7 +9,7 @@ use slab::Slab;
 
 use super::Connection;
 use super::temporary::Temporaries;
-use crate::budget::{Pressure, Refusal};
+use crate::budget::Refusal;
 
 /// The open connections of one keyspace on one shard.
 #[derive(Default)]
@@ -33,7 +33,7 @@ impl Connections {
     /// Spawns the task of a connection. The task calls `ended` after the connection has left the
     /// set.
     pub fn serve(self: Rc<Self>, io: &Io, connection: Connection, ended: impl FnOnce() + 'static) {
-        let is_full = connection.state.context.share.pressure() == Pressure::Exhausted;
+        let is_full = !connection.state.context.share.fill().admits_connection();
         self.spawn(io, connection, is_full.then_some(Refusal::Connection), ended);
     }
 

@@ -20,7 +20,7 @@ use ringbolt_io::MonoTime;
 use ringbolt_io::local::until_cancelled;
 
 use super::Connection;
-use crate::budget::{Pressure, Refusal};
+use crate::budget::Refusal;
 use crate::limits::{
     RECONNECT_TIME_MAX, TEMPORARY_BUDGET_BYTES, TEMPORARY_CONNECTIONS_MAX,
     TEMPORARY_CONNECTIONS_MIN, TEMPORARY_TIME_MAX,
@@ -78,7 +78,7 @@ impl Temporaries {
 
     fn end(&self, connection: &Connection) {
         let (Some(refusal), state) = (self.remove(connection), &connection.state) else { return };
-        if refusal == Refusal::Connection && state.context.share.pressure() < Pressure::Exhausted {
+        if refusal == Refusal::Connection && state.context.share.fill().admits_connection() {
             return;
         }
         refusal.record(&state.client.name);

@@ -7,7 +7,6 @@ use std::task::Poll;
 use bytes::Bytes;
 
 use super::reader::LINGER;
-use crate::budget::Pressure;
 use crate::codec::http2::StreamId;
 use crate::limits::{
     CLOSE_TIME_MAX, FAN_OUT_UNSENT_BYTES, OUTPUT_PENDING_BYTES_MAX, WRITE_BYTES_MAX,
@@ -89,7 +88,7 @@ fn gather(state: &ConnectionState, batch: &mut Vec<Bytes>, writable: &mut Vec<St
         size += added;
         if added < OUTPUT_PENDING_BYTES_MAX
             || size >= WRITE_BYTES_MAX
-            || state.context.share.pressure() > Pressure::Normal
+            || state.context.share.fill().must_shrink_buffers()
         {
             return size;
         }

@@ -14,13 +14,12 @@ use ringbolt_proto::method::{Method, Mode, Name};
 
 use super::uploads::Upload;
 use super::{CallState, ConnectionState};
-use crate::budget::{BudgetShare, Holder, Owner, Pressure, Refusal};
+use crate::budget::{BudgetShare, Holder, Owner, Refusal, policy};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http2::{ErrorCode, StreamId};
 use crate::limits::{
-    CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, RESPONSE_EXEMPT_BYTES, SMALL_HOLDER_BYTES,
-    SMALL_HOLDER_EXHAUSTED_BYTES, UNANSWERED_READS_MIN, WORKING_BYTES_LOW_MEMORY_MAX,
-    WORKING_CALLS_MAX,
+    CALL_BYTES, CONNECTION_BYTES, PACE_INTERVAL, SMALL_HOLDER_BYTES, UNANSWERED_READS_MIN,
+    WORKING_BYTES_LOW_MEMORY_MAX, WORKING_CALLS_MAX,
 };
 use crate::rpc::timing::Marks;
 use crate::rpc::{ClientInfo, error};
@@ -47,11 +46,7 @@ pub(crate) fn record_overload(client: &ClientInfo, method: Option<&Method>, stat
 /// Whether a call of `method` must be rejected because the watchers are at their limit.
 /// `held_bytes` is what its client holds.
 pub(crate) fn rejects_watch(share: &BudgetShare, method: &Method, held_bytes: usize) -> bool {
-    // Under high memory pressure, even clients that hold fairly little memory get no new watch
-    // stream. A stream takes memory too, so a few dozen could use up what shedding leaves free.
-    let is_crowding =
-        || held_bytes > SMALL_HOLDER_EXHAUSTED_BYTES && share.pressure() >= Pressure::Shed;
-    method.name == Name::Watch && (!share.admits_watcher(held_bytes) || is_crowding())
+    method.name == Name::Watch && !share.fill().admits_watch_stream(held_bytes)
 }
 
 /// Whether a call of `method` gets its response without waiting for any client.
@@ -180,17 +175,17 @@ impl ConnectionState {
         let needs_credit = || self.http.borrow().has_queued_payload() && share.has_waiting_result();
         bytes > WORKING_BYTES_LOW_MEMORY_MAX
             && (calls >= WORKING_CALLS_MAX
-                || (share.pressure() >= Pressure::Wait && !needs_credit()))
+                || (share.fill().must_pause_busy_connections() && !needs_credit()))
             || (self.awaits_reads() && !needs_credit())
     }
 
     /// Whether this connection has so many unanswered reads that their responses could fill the
-    /// budget. Small responses do not wait for memory, and all of them may arrive at once.
+    /// budget.
     #[inline]
     fn has_many_reads(&self) -> bool {
         let share = &self.context.share;
         self.unanswered_reads.get() > UNANSWERED_READS_MIN
-            && share.unanswered_reads.get() * RESPONSE_EXEMPT_BYTES > share.bytes() / 4
+            && policy::are_reads_excessive(share.unanswered_reads.get(), share.bytes())
     }
 
     /// Whether further calls should wait for the responses to some reads.
@@ -204,7 +199,7 @@ impl ConnectionState {
     pub(crate) fn is_over_budget(&self) -> bool {
         let is_over = || {
             self.charged_bytes() > SMALL_HOLDER_BYTES
-                && self.context.share.pressure() == Pressure::Exhausted
+                && self.context.share.fill().refuses_large_holders()
         };
         // The charges may be stale: the frames just received may have closed calls.
         is_over() && {

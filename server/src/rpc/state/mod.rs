@@ -45,7 +45,7 @@ use self::uploads::{Upload, Uploads};
 use super::subject::Subject;
 use super::timing::{Marks, UNTIL_RESPONSE};
 use super::{CallEvent, ClientInfo, HttpDrain, ListenerContext, sampled};
-use crate::budget::{Charge, Holder, Pressure};
+use crate::budget::{Charge, Holder};
 use crate::codec::grpc::{Assembler, Code, Encoding, Kind, Message, Request, Status, respond};
 use crate::codec::http2::hash::{self, FixedHash};
 use crate::codec::http2::{ErrorCode, Head, Http2, StreamId};
@@ -567,8 +567,7 @@ impl ConnectionState {
     /// Whether the budget is exhausted, and this connection holds much memory that waiting for its
     /// calls would not free.
     fn holds_too_much(&self) -> bool {
-        self.context.share.pressure() == Pressure::Exhausted
-            && self.held_bytes() > SMALL_HOLDER_BYTES
+        self.context.share.fill().refuses_large_holders() && self.held_bytes() > SMALL_HOLDER_BYTES
     }
 
     /// Takes what has arrived of the body of a non-gRPC request, and returns its credit.
@@ -637,7 +636,7 @@ impl ConnectionState {
     /// Backpressure: whether so much output is waiting for the socket that the reader must stop
     /// reading requests.
     pub(crate) fn has_output_backpressure(&self) -> bool {
-        let low_memory = self.context.share.pressure() >= Pressure::ShrinkBuffers;
+        let low_memory = self.context.share.fill().must_shrink_buffers();
         let limit = if low_memory {
             OUTPUT_BACKPRESSURE_LOW_MEMORY_BYTES
         } else {
@@ -653,7 +652,7 @@ impl ConnectionState {
 
     /// Backpressure: whether the call's send queue is below its limit.
     pub(crate) fn has_capacity(&self, call: &CallState) -> bool {
-        let low_memory = self.context.share.pressure() >= Pressure::ShrinkBuffers;
+        let low_memory = self.context.share.fill().must_shrink_buffers();
         let limit =
             if low_memory { STREAM_QUEUE_LOW_MEMORY_BYTES } else { call.queue_bytes_max.get() };
         self.http.borrow_mut().has_capacity(call.id, limit)
@@ -664,8 +663,8 @@ impl ConnectionState {
     /// prevents that.
     fn park(&self, inbox: &mut Inbox) -> bool {
         let (bytes, parked) = (inbox.withheld_bytes - inbox.parked_bytes, self.parked_bytes.get());
-        let is_full = self.context.share.pressure() >= Pressure::Wait;
-        let fits = !is_full && parked + bytes <= PARKED_BYTES_PER_CONNECTION_MAX;
+        let fits = self.context.share.fill().allows_parking()
+            && parked + bytes <= PARKED_BYTES_PER_CONNECTION_MAX;
         if bytes > 0 && fits {
             self.park_now(inbox);
         }

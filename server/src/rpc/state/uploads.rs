@@ -23,11 +23,10 @@ use std::rc::Rc;
 use ringbolt_io::{MonoTime, TaskHandle};
 
 use super::{CallState, ConnectionState, Inbox};
-use crate::budget::{Charge, Need, Pace, Pressure, Refusal};
+use crate::budget::{Charge, Need, Pace, Refusal};
 use crate::codec::http2::StreamId;
 use crate::limits::{
-    PARTIAL_BYTES_LOW_MEMORY_MAX, PARTIAL_BYTES_MAX, RESPONSE_EXEMPT_BYTES, STREAM_WINDOW_BYTES,
-    UPLOADS_ACTIVE_MAX,
+    PARTIAL_BYTES_LOW_MEMORY_MAX, PARTIAL_BYTES_MAX, STREAM_WINDOW_BYTES, UPLOADS_ACTIVE_MAX,
 };
 
 /// The uploads of one connection.
@@ -147,7 +146,7 @@ impl ConnectionState {
             return;
         }
         let partial_bytes = self.assembling_bytes.get() - self.uploads.borrow().active_bytes;
-        let low_memory = self.context.share.pressure() >= Pressure::ShrinkBuffers;
+        let low_memory = self.context.share.fill().must_shrink_buffers();
         let limit = if low_memory { PARTIAL_BYTES_LOW_MEMORY_MAX } else { PARTIAL_BYTES_MAX };
         if !is_narrow && partial_bytes > limit {
             self.http.borrow_mut().narrow_windows();
@@ -163,10 +162,7 @@ impl ConnectionState {
         let share = &self.context.share;
         while let Some(call) = self.first_queued() {
             let size = call.upload_bytes(&call.inbox.borrow()).expect("an upload has a size");
-            let (used, room) = share.used_and_room();
-            // One connection may reserve 3/8 of the room, which keeps it below the half at which
-            // other clients have to wait.
-            let allowance = if used < room / 3 * 2 { room / 8 * 3 } else { RESPONSE_EXEMPT_BYTES };
+            let allowance = share.fill().upload_bytes_max();
             let count = self.uploads.borrow().active.len();
             let bytes = self.uploads.borrow().active_bytes + size;
             if count >= UPLOADS_ACTIVE_MAX || (count > 0 && bytes > allowance) {

@@ -28,7 +28,7 @@ impl<'a> BufferSource<'a> {
     /// help, and this fails if the budget has no room.
     pub fn new(keyspace: &'a Keyspace, message: Bytes) -> Result<BufferSource<'a>, Status> {
         let size = message.len();
-        let charge = match keyspace.share.has_capacity(size) {
+        let charge = match keyspace.share.fill().has_capacity(size) {
             true => Some(keyspace.charge(size)),
             false => keyspace.share.try_overdraw(Need::Result, size, MonoTime::default()),
         };

@@ -112,7 +112,7 @@ impl ChunkSource for MessageSource<'_> {
         let held_bytes =
             unsent_bytes - self.encoder.unread().map(Deleted::field_bytes).sum::<usize>();
         let (charged, needed) = (self.charge.bytes(), held_bytes.max(self.charge_bytes_min));
-        if needed > charged && !self.keyspace.share.has_capacity(needed - charged) {
+        if needed > charged && !self.keyspace.share.fill().has_capacity(needed - charged) {
             return Err(status_of(Reason::TooManyRequests));
         }
         self.charge.set(needed);

@@ -70,7 +70,7 @@ impl Store {
         let share = &self.keyspace.share;
         // A connection on another shard may have admitted the call without counting the inner calls
         // that it makes here, so the budget is checked again.
-        let has_room = share.has_capacity(bytes) && !share.are_calls_excessive();
+        let has_room = share.fill().has_capacity(bytes) && !share.are_calls_excessive();
         let cost = bytes + WAITER_CALLS * CALL_BYTES;
         let is_small = cost <= RESPONSE_ALLOWANCE_BYTES;
         match has_room || (is_small && share.take_allowance(self.keyspace.io.now(), cost)) {

@@ -13,7 +13,7 @@ use slab::Slab;
 
 use super::cache::CacheWatcher;
 use crate::api::services::Keyspace;
-use crate::budget::{Occupancy, Occupant, Owner, Pressure, Refusal};
+use crate::budget::{Occupancy, Occupant, Owner, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::{SMALL_HOLDER_BYTES, WATCH_STREAM_WEIGHT_BYTES};
 use crate::rpc::error::status_of;
@@ -118,7 +118,7 @@ impl Holding {
     pub(super) fn admits_watcher(&self) -> bool {
         // A small client is admitted even without room, if a large client exists: its own stream
         // may have taken the last room, and `add` then makes room by ending other streams.
-        let admits = self.keyspace.share.admits_watcher(self.client.weight_bytes.get())
+        let admits = self.keyspace.share.fill().admits_watcher(self.client.weight_bytes.get())
             || (self.client.holds_little()
                 && self.must_shed()
                 && self.keyspace.watch_clients.has_large_holder());
@@ -134,17 +134,14 @@ impl Holding {
         self.client.watchers_count.update(|count| count + 1);
         self.client.weight_bytes.update(|weight| weight + bytes);
         if self.must_shed() {
-            self.keyspace.watch_clients.shed(self.keyspace.share.bytes() / 64);
+            self.keyspace.watch_clients.shed(self.keyspace.share.fill().watcher_bytes_to_shed());
         }
     }
 
-    /// Whether streams must be ended, because not even a new client could create a watcher. False
-    /// if this keyspace's watchers hold little of the budget, or if the budget is exhausted anyway.
+    /// Whether streams must be ended, because not even a new client could create a watcher.
     fn must_shed(&self) -> bool {
         let share = &self.keyspace.share;
-        !share.admits_watcher(0)
-            && share.pressure() < Pressure::Exhausted
-            && share.usage()[Owner::Watchers as usize] > share.bytes() / 8
+        share.fill().must_shed_watchers(share.usage()[Owner::Watchers as usize])
     }
 
     /// Records that this stream ends for lack of memory.

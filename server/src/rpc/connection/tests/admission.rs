@@ -46,7 +46,7 @@ async fn upload(
         }
         if total == before {
             client.round_trip(ROUND_TRIP).await;
-            (trips, used_max) = (trips + 1, used_max.max(share.used_and_room().0));
+            (trips, used_max) = (trips + 1, used_max.max(share.fill().used_and_room().0));
         }
     }
     for stream in sent.into_keys() {
@@ -209,7 +209,7 @@ fn start_endless_call(client: &mut Client, stream: u32) {
 
 /// Keeps a call waiting for memory that never comes.
 async fn starve(client: &Client, share: &Rc<BudgetShare>, need: Need) -> [Charge; 2] {
-    let others = Charge::new(share, Owner::Output, share.used_and_room().1 / 2);
+    let others = Charge::new(share, Owner::Output, share.fill().used_and_room().1 / 2);
     let overdraft = share.try_overdraw(need, 1, client.io.now()).expect("it is free");
     let (io, share) = (client.io.clone(), share.clone());
     client.io.spawn("waiter", async move { drop(share.reserve(&io, need, 1 << 20).await) });

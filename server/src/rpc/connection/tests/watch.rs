@@ -559,7 +559,7 @@ fn a_stalled_fan_out_queues_little_and_loses_nothing() {
                 client.message(stream, &request.encode_to_vec(), false);
             }
             client.until(|client| client.responses.len() > STREAMS as usize).await;
-            let used = || share.get().expect("the member runs").used_and_room().0;
+            let used = || share.get().expect("the member runs").fill().used_and_room().0;
             let before = used();
             for index in 0..PUTS {
                 put(&mut writer, 2 * index + 1, &[7; 1000]).await;
