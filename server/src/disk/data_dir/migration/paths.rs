@@ -1,5 +1,8 @@
-//! Translates between the paths of layouts 1 to 5, where `keyspaces/` is directly in the data
-//! directory, and those in `member/`.
+//! The paths that a store of layouts 1 to 5 has until it moves into `member/`.
+//!
+//! `config::keyspace::current_path` translates old paths in flags and in the records of WAL
+//! directories. It cannot be here, because `config` is a lower layer, and needs the translated
+//! paths to check that no two keyspaces share a directory.
 
 use std::path::{Path, PathBuf};
 
