@@ -19,7 +19,7 @@ pub use body::message_size;
 pub use connection::{Connection, Response};
 pub use endpoint::{Endpoint, refuses_http2, tls_error};
 pub use frame::{PREFIX_BYTES, header_block, prefixed};
-pub use http::{http_get, http_post};
+pub use http::{http_get, http_post, http_response};
 pub use login::log_in;
 pub use ringbolt_proto::code::Code;
 pub use status::Status;

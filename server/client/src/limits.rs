@@ -12,5 +12,7 @@ pub const RESPONSE_S_MAX: u64 = 30;
 pub const RESERVED_BYTES_MAX: usize = 64 << 20;
 /// The largest header block of a response.
 pub const HEADER_BYTES_MAX: usize = 1 << 20;
+/// The most header fields of a response in HTTP/1.
+pub const HEADER_FIELDS_MAX: usize = 128;
 /// The largest response from `/metrics`.
 pub const METRICS_BYTES_MAX: u64 = 32 << 20;

@@ -22,7 +22,5 @@ pub const WAL_DISK_BYTES: u64 = 32 * 1024 * 1024;
 pub const ETCD_SEGMENT_BYTES: u64 = 64_000_000;
 /// The size of one write to etcd's database.
 pub const DATABASE_WRITE_BYTES: usize = 1024 * 1024;
-/// How much of a peer's response to `GET /version` is read.
+/// How much of a peer's response is read.
 pub const PEER_RESPONSE_BYTES_MAX: u64 = 8 * 1024;
-/// Maximum number of header fields in a peer's response to `GET /version`.
-pub const PEER_RESPONSE_FIELDS_MAX: usize = 128;

@@ -9,14 +9,14 @@
 //! its release with `GET /version`.
 
 use std::convert::identity;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use ringbolt_client::http_response;
 use ringbolt_connect::tls::protocol::provider;
 use ringbolt_connect::tls::server_name;
 use ringbolt_engine::advice::PASS_TCP;
-use ringbolt_engine::http_body::Body;
 use ringbolt_engine::peer::query_bytes;
 use ringbolt_engine::state::etcd::Dialect;
 use ringbolt_engine::state::{Member, Members};
@@ -27,7 +27,7 @@ use serde_json::Value;
 
 use super::limits::{
     PEER_ATTEMPTS_MAX, PEER_DIAL_TIME_MAX, PEER_PAUSE, PEER_RESPONSE_BYTES_MAX,
-    PEER_RESPONSE_FIELDS_MAX, PEER_RESPONSE_TIME_MAX, PEERS_AT_ONCE_MAX,
+    PEER_RESPONSE_TIME_MAX, PEERS_AT_ONCE_MAX,
 };
 use crate::cluster::discovery::connect_socket;
 use crate::config::url::Url;
@@ -35,8 +35,6 @@ use crate::log;
 use crate::net::socket::describe;
 use crate::net::tls::Tls;
 
-/// The start of a response, up to its status code.
-const STATUS_BYTES: usize = "HTTP/1.1 200".len();
 const SILENT: &str = "it accepts connections but does not respond";
 
 /// What listens at a peer URL.
@@ -111,8 +109,7 @@ pub fn check_etcd(
 /// proxy.
 fn refuse_proxy(members: &Members, ids: &[MemberId], tls: &Tls) -> Result<(), String> {
     let is_proxied = |url: &String| {
-        let send = |url| exchange(&url, Some(tls), &query_bytes(), STATUS_BYTES as u64).ok();
-        Url::parse(url).ok().and_then(send).is_some_and(|start| start.starts_with(b"HTTP/"))
+        Url::parse(url).is_ok_and(|url| exchange(&url, Some(tls), &query_bytes()).is_ok())
     };
     let all_urls = Vec::from_iter(ids.iter().map(|id| members.peer_urls_of(*id)));
     let proxied = at_once(&all_urls, |urls| urls.first().filter(|_| urls.iter().all(is_proxied)));
@@ -248,63 +245,45 @@ fn judge(url: &str, tls: Option<&Tls>, attempts: usize) -> Verdict {
 }
 
 fn ask(url: &Url, tls: Option<&Tls>) -> Verdict {
-    let start = match get(url, tls, "/leases", STATUS_BYTES as u64) {
-        Ok(start) => start,
-        Err(verdict) => return verdict,
-    };
-    let mut head = httparse::Response::new(&mut []);
-    match head.parse(&start).ok().and(head.code) {
-        Some(405) => get(url, tls, "/version", PEER_RESPONSE_BYTES_MAX)
-            .map_or_else(identity, |it| release(&it)),
-        Some(404) => Verdict::NotEtcd,
-        Some(502 | 503) => Verdict::Unavailable,
-        _ => Verdict::Unknown(format!("its response begins with {}", start.escape_ascii())),
+    match get(url, tls, "/leases") {
+        Ok((405, _)) => get(url, tls, "/version").map_or_else(identity, |(_, body)| release(&body)),
+        Ok((404, _)) => Verdict::NotEtcd,
+        Ok((502 | 503, _)) => Verdict::Unavailable,
+        Ok((status, _)) => Verdict::Unknown(format!("it responds with HTTP {status}")),
+        Err(verdict) => verdict,
     }
 }
 
-/// Judges etcd's response to `GET /version`.
-fn release(response: &[u8]) -> Verdict {
-    let body = body(response).unwrap_or_default();
-    let json = serde_json::Deserializer::from_slice(&body).into_iter::<Value>().next();
-    match json.and_then(Result::ok).unwrap_or_default()["etcdserver"].as_str() {
+/// Judges the body of etcd's response to `GET /version`.
+fn release(body: &[u8]) -> Verdict {
+    match serde_json::from_slice::<Value>(body).unwrap_or_default()["etcdserver"].as_str() {
         Some(version) => Verdict::Etcd(version.to_owned()),
         None => Verdict::Unknown("its response to /version names no release".into()),
     }
 }
 
-/// The body of a response, which a proxy may have cut into chunks.
-fn body(response: &[u8]) -> Option<Vec<u8>> {
-    let mut fields = [httparse::EMPTY_HEADER; PEER_RESPONSE_FIELDS_MAX];
-    let mut head = httparse::Response::new(&mut fields);
-    let httparse::Status::Complete(size) = head.parse(response).ok()? else { return None };
-    let mut rest = response[size..].to_vec();
-    match head.headers.iter().any(|field| field.name.eq_ignore_ascii_case("transfer-encoding")) {
-        true => Body::ChunkSize.take(&mut rest).ok(),
-        false => Some(rest),
-    }
-}
-
-fn get(url: &Url, tls: Option<&Tls>, path: &str, size: u64) -> Result<Vec<u8>, Verdict> {
+fn get(url: &Url, tls: Option<&Tls>, path: &str) -> Result<(u16, Vec<u8>), Verdict> {
     let host = if url.is_unix() { "localhost" } else { &url.host };
     let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    exchange(url, tls, request.as_bytes(), size)
+    exchange(url, tls, request.as_bytes())
 }
 
-/// Returns the response from its start, with at least its status and at most `size` bytes.
-fn exchange(url: &Url, tls: Option<&Tls>, request: &[u8], size: u64) -> Result<Vec<u8>, Verdict> {
+/// Returns the status and the body of the response. This connects by itself, because the verdict
+/// depends on how far a failed connection has come.
+fn exchange(url: &Url, tls: Option<&Tls>, request: &[u8]) -> Result<(u16, Vec<u8>), Verdict> {
     let connected = connect_socket(url, PEER_DIAL_TIME_MAX, Some(PEER_RESPONSE_TIME_MAX));
     let mut socket = connected.map_err(|error| match error.kind() {
         ErrorKind::PermissionDenied => Verdict::Unknown(error_text(&error)),
         _ => Verdict::Stopped(error_text(&error)),
     })?;
     if !url.is_tls() {
-        return send(&mut socket, request, size).map_err(|error| failure(&error, false));
+        return send(&mut socket, request).map_err(|error| failure(&error, false));
     }
     let config = tls.map_or_else(without_trust, Tls::peer_client_config);
     let session = server_name(url)
         .and_then(|name| ClientConnection::new(config, name).map_err(io::Error::other));
     let mut session = session.map_err(|error| failure(&error, true))?;
-    let response = send(&mut Stream::new(&mut session, &mut socket), request, size);
+    let response = send(&mut Stream::new(&mut session, &mut socket), request);
     response.map_err(|error| failure(&error, session.protocol_version().is_some()))
 }
 
@@ -316,13 +295,13 @@ fn without_trust() -> Arc<ClientConfig> {
     Arc::new(builder.with_root_certificates(RootCertStore::empty()).with_no_client_auth())
 }
 
-fn send(socket: &mut (impl Read + Write), request: &[u8], size: u64) -> io::Result<Vec<u8>> {
+fn send(socket: &mut (impl Read + Write), request: &[u8]) -> io::Result<(u16, Vec<u8>)> {
     socket.write_all(request)?;
     socket.flush()?;
-    let mut response = vec![0; STATUS_BYTES];
-    socket.read_exact(&mut response)?;
-    let _may_end_abruptly = socket.take(size - STATUS_BYTES as u64).read_to_end(&mut response);
-    Ok(response)
+    let (status, mut body) = http_response(BufReader::new(socket.take(PEER_RESPONSE_BYTES_MAX)))?;
+    let mut bytes = Vec::new();
+    let _may_end_abruptly = body.read_to_end(&mut bytes);
+    Ok((status, bytes))
 }
 
 /// What an I/O error says about the peer. `has_spoken` is true if the peer has taken part in a TLS
@@ -361,15 +340,13 @@ mod tests {
     fn the_release_is_found_behind_a_proxy_that_adds_json_fields_and_chunks() {
         let response = b"HTTP/1.1 200 OK\r\nNEL: {}\r\nTransfer-Encoding: chunked\r\n\r\n\
             6\r\n{\"etcd\r\n10\r\nserver\":\"3.7.3\"}\r\n0\r\n\r\n";
-        assert_eq!(release(response), Verdict::Etcd("3.7.3".into()));
+        let (_, body) = send(&mut io::Cursor::new(response.to_vec()), b"").unwrap();
+        assert_eq!(release(&body), Verdict::Etcd("3.7.3".into()));
     }
 
     #[test]
     fn one_silent_peer_is_excused_beside_a_supported_etcd() {
-        let etcd = |version| {
-            let body = format!(r#"{{"etcdserver":"{version}"}}"#);
-            release(format!("HTTP/1.1 200 OK\r\n\r\n{body}\r\n0\r\n").as_bytes())
-        };
+        let etcd = |version| release(format!(r#"{{"etcdserver":"{version}"}}"#).as_bytes());
         let decided = |verdicts: Vec<Verdict>, starts_mixed| {
             let answer =
                 |(verdict, id)| Answer { member: MemberId(id), peer: String::new(), verdict };
@@ -382,7 +359,7 @@ mod tests {
         assert_eq!(decided(vec![etcd("3.7.3"), Verdict::Silent, Verdict::Silent], true), None);
         assert_eq!(decided(vec![Verdict::NotEtcd, Verdict::Silent], true), None);
         assert_eq!(decided(vec![etcd("3.7.3"), etcd("3.5.0")], true), None);
-        assert_eq!(decided(vec![etcd("3.7.3"), release(b"HTTP/1.1 404")], true), None);
+        assert_eq!(decided(vec![etcd("3.7.3"), release(b"404 page not found")], true), None);
         assert_eq!(decided(vec![etcd("3.7.3")], false), None);
     }
 }
