@@ -50,10 +50,8 @@ pub const CATALOG_AGE_MAX: Duration = Duration::from_secs(300);
 
 /// `/healthz` fails when a write that is this many times `--max-lag` old may not be restorable.
 pub const HEALTHY_LAGS_MAX: u32 = 3;
-/// Maximum size of a request to the metrics port.
+/// Maximum size of a request to the metrics port. hyper needs at least 8 KiB.
 pub const HTTP_REQUEST_BYTES_MAX: usize = 16 * 1024;
-/// Maximum number of header fields in a request to the metrics port.
-pub const HTTP_FIELDS_MAX: usize = 100;
 /// Maximum connections of the metrics port.
 pub const HTTP_CONNECTIONS_MAX: usize = 64;
 /// The time limit for a request to the metrics port and its response.

@@ -1,17 +1,19 @@
 //! The metrics port: one HTTP/1 request per connection.
 
-use std::io;
+use std::convert::Infallible;
 use std::sync::Arc;
 
+use http::header::{CONTENT_TYPE, HeaderValue};
+use http::{Request, Response, StatusCode};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
 use ringbolt_server::log;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use super::limits::{
-    HTTP_CONNECTIONS_MAX, HTTP_FIELDS_MAX, HTTP_REQUEST_BYTES_MAX, HTTP_TIME_MAX, POLL_RETRY_MIN,
-};
+use super::limits::{HTTP_CONNECTIONS_MAX, HTTP_REQUEST_BYTES_MAX, HTTP_TIME_MAX, POLL_RETRY_MIN};
 use super::metrics::Metrics;
 
 /// Binds `address`, and serves it until the runtime ends. `:PORT` means every IPv4 address.
@@ -41,39 +43,28 @@ pub(super) async fn listen(address: &str, metrics: Arc<Metrics>) -> Result<(), S
     Ok(())
 }
 
-async fn serve(mut stream: TcpStream, metrics: &Metrics) -> io::Result<()> {
-    let (mut buffer, mut size) = (vec![0; HTTP_REQUEST_BYTES_MAX], 0);
-    loop {
-        match stream.read(&mut buffer[size..]).await? {
-            0 => return Ok(()),
-            count => size += count,
-        }
-        if let Some(response) = respond(&buffer[..size], metrics) {
-            return stream.write_all(response.as_bytes()).await;
-        }
-    }
+async fn serve(stream: TcpStream, metrics: &Metrics) -> hyper::Result<()> {
+    let service = service_fn(async |request: Request<_>| {
+        Ok::<_, Infallible>(respond(request.uri().path(), metrics))
+    });
+    // A probe such as `nc` closes its side of the connection after the request.
+    let mut builder = http1::Builder::new();
+    builder.keep_alive(false).half_close(true).max_buf_size(HTTP_REQUEST_BYTES_MAX);
+    builder.serve_connection(TokioIo::new(stream), service).await
 }
 
-/// The response to a request; `None` if its head is incomplete.
-fn respond(bytes: &[u8], metrics: &Metrics) -> Option<String> {
-    let mut fields = [httparse::EMPTY_HEADER; HTTP_FIELDS_MAX];
-    let mut request = httparse::Request::new(&mut fields);
-    let parsed = request.parse(bytes);
-    let path = request.path.and_then(|target| target.split('?').next());
-    let (status, body) = match (parsed, path) {
-        (Ok(httparse::Status::Partial), _) => return None,
-        (Err(_), _) => ("400 Bad Request", "not an HTTP/1 request\n".into()),
-        (_, Some("/metrics")) => ("200 OK", metrics.text()),
-        (_, Some("/healthz")) => match metrics.problem() {
-            None => ("200 OK", "ok\n".into()),
-            Some(problem) => ("503 Service Unavailable", format!("{problem}; see the log\n")),
+fn respond(path: &str, metrics: &Metrics) -> Response<String> {
+    let (status, body) = match path {
+        "/metrics" => (StatusCode::OK, metrics.text()),
+        "/healthz" => match metrics.problem() {
+            None => (StatusCode::OK, "ok\n".into()),
+            Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("{problem}; see the log\n")),
         },
-        _ => ("404 Not Found", "try /metrics or /healthz\n".into()),
+        _ => (StatusCode::NOT_FOUND, "try /metrics or /healthz\n".into()),
     };
-    Some(format!(
-        "HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4; charset=utf-8\r\n\
-         Content-Length: {}\r\nConnection: close\r\n\r\n{}",
-        body.len(),
-        if request.method == Some("HEAD") { "" } else { &body }
-    ))
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    let kind = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    response.headers_mut().insert(CONTENT_TYPE, kind);
+    response
 }
