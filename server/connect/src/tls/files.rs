@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
-use ringbolt_io::{error_text, process};
+use ringbolt_io::error_text;
 use rustls::DistinguishedName;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
+use rustls_native_certs::load_certs_from_paths;
 use x509_parser::num_bigint::BigInt;
 use x509_parser::parse_x509_crl;
 
@@ -175,7 +176,8 @@ pub fn revoked(source: &Source) -> Result<Revoked, String> {
     Ok(serials)
 }
 
-/// Reads the files that Go reads, and skips what is unreadable.
+/// Reads the files that Go reads, and skips what is unreadable. The library's own choice of files
+/// would differ from etcd's: it drops the default folders if only `SSL_CERT_FILE` is set.
 fn system_cas() -> Authorities {
     let variable = |name| std::env::var_os(name).filter(|value| !value.is_empty());
     let bundle = variable("SSL_CERT_FILE").map(PathBuf::from);
@@ -184,16 +186,9 @@ fn system_cas() -> Authorities {
         Some(list) => std::env::split_paths(&list).collect(),
         None => SYSTEM_DIRECTORIES.iter().map(PathBuf::from).collect(),
     };
-    let mut files = Vec::from_iter(bundle);
-    for directory in &directories {
-        let names = process::list(directory).ok().flatten().unwrap_or_default();
-        files.extend(names.iter().map(|name| directory.join(name)));
-    }
-    let files: BTreeSet<PathBuf> = files.iter().filter_map(|it| it.canonicalize().ok()).collect();
-    let mut ders = BTreeSet::new();
-    for text in files.iter().filter_map(|file| read_file(file, PEM_FILE_BYTES_MAX).ok()) {
-        ders.extend(CertificateDer::pem_slice_iter(&text).flatten().map(|der| der.to_vec()));
-    }
+    let in_directories = directories.iter().map(|it| load_certs_from_paths(None, Some(it)));
+    let loaded = in_directories.chain([load_certs_from_paths(bundle.as_deref(), None)]);
+    let ders = BTreeSet::from_iter(loaded.flat_map(|it| it.certs).map(|der| der.to_vec()));
     let certificates = ders.iter().filter_map(|der| Certificate::parse(der).ok()).collect();
     Authorities { certificates, hints: Vec::new() }
 }
