@@ -1,8 +1,10 @@
 //! Reads values from Prometheus' text format.
 
-/// The text of one member's `/metrics`; empty if it could not be read.
+use prometheus_parse::{Labels, Sample, Scrape, Value};
+
+/// The series of one member's `/metrics`; empty if it could not be read.
 #[derive(Default)]
-pub struct Metrics(pub String);
+pub struct Metrics(pub Vec<Sample>);
 
 /// Where a histogram's 99th percentile lies.
 #[derive(Debug, PartialEq)]
@@ -25,15 +27,19 @@ pub struct Latency {
 }
 
 impl Metrics {
+    /// Parses a scrape, and skips its invalid lines.
+    pub fn parse(text: &str) -> Metrics {
+        // Without the `# TYPE` lines, every series is a plain number, even a histogram's bucket.
+        let lines = text.lines().filter(|line| !line.starts_with('#'));
+        let scrape = Scrape::parse(lines.map(|line| Ok(line.to_owned())));
+        Metrics(scrape.map(|scrape| scrape.samples).unwrap_or_default())
+    }
+
     /// The labels and value of each series with this name.
-    pub fn series<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
-        self.0.lines().filter_map(move |line| {
-            let rest = line.strip_prefix(name)?;
-            let (labels, rest) = match rest.strip_prefix('{') {
-                Some(rest) => rest.rsplit_once('}')?,
-                None => ("", rest),
-            };
-            Some((labels, rest.strip_prefix(' ')?.split(' ').next()?.parse().ok()?))
+    pub fn series<'a>(&'a self, name: &'a str) -> impl Iterator<Item = (&'a Labels, f64)> {
+        self.0.iter().filter_map(move |sample| match sample.value {
+            Value::Untyped(value) if sample.metric == name => Some((&sample.labels, value)),
+            _ => None,
         })
     }
 
@@ -44,7 +50,7 @@ impl Metrics {
 
     /// The value of a label of the first series with this name that is not zero.
     pub fn info<'a>(&'a self, name: &'a str, key: &str) -> Option<&'a str> {
-        label(self.series(name).find(|(_, value)| *value != 0.0)?.0, key)
+        self.series(name).find(|(_, value)| *value != 0.0)?.0.get(key)
     }
 
     /// The member ID that each series with this name has in the label `key`, and its value.
@@ -79,8 +85,8 @@ impl Metrics {
         if self.value(START)? != earlier.value(START)? {
             return None;
         }
-        let is_wanted = |labels: &str| {
-            label(labels, "kind") == Some(kind) && label(labels, "stage") == Some("total")
+        let is_wanted = |labels: &Labels| {
+            labels.get("kind") == Some(kind) && labels.get("stage") == Some("total")
         };
         let mut buckets = self.buckets(NAME, is_wanted);
         for (bucket, before) in buckets.iter_mut().zip(earlier.buckets(NAME, is_wanted)) {
@@ -95,9 +101,9 @@ impl Metrics {
     }
 
     /// The bounds and cumulative counts of a histogram, with the wanted series added up.
-    fn buckets(&self, name: &str, is_wanted: impl Fn(&str) -> bool) -> Vec<(f64, f64)> {
+    fn buckets(&self, name: &str, is_wanted: impl Fn(&Labels) -> bool) -> Vec<(f64, f64)> {
         let name = format!("{name}_bucket");
-        let bound = |labels| label(labels, "le")?.parse::<f64>().ok();
+        let bound = |labels: &Labels| labels.get("le")?.parse::<f64>().ok();
         let mut all: Vec<(f64, f64)> = self
             .series(&name)
             .filter(|(labels, _)| is_wanted(labels))
@@ -116,16 +122,9 @@ fn p99(buckets: &[(f64, f64)]) -> Option<Percentile> {
     Some(Percentile { above_s, at_most_s: buckets[index].0, samples })
 }
 
-/// The value of a label that holds no comma or quote.
-pub fn label<'a>(labels: &'a str, key: &str) -> Option<&'a str> {
-    labels
-        .split(',')
-        .find_map(|pair| pair.strip_prefix(key)?.strip_prefix("=\"")?.strip_suffix('"'))
-}
-
 /// The value of a label that holds a member ID.
-pub(crate) fn id_label(labels: &str, key: &str) -> Option<u64> {
-    u64::from_str_radix(label(labels, key)?, 16).ok()
+pub(crate) fn id_label(labels: &Labels, key: &str) -> Option<u64> {
+    u64::from_str_radix(labels.get(key)?, 16).ok()
 }
 
 /// Rounds to the nearest whole number in the range of `u64`.
@@ -140,14 +139,14 @@ mod tests {
 
     #[test]
     fn names_match_whole_and_histograms_add_up() {
-        let metrics = Metrics(
-            "# HELP a x\na_total 1\na 2.5e+09 17\ni{k=\"v\",s=\"} x\"} 1\n\
+        let metrics = Metrics::parse(
+            "# HELP a x\na_total 1\na 2.5e+09 17\ni{k=\"v,\\\"w\",s=\"} x\"} 1\n\
+             # TYPE h histogram\n\
              h_bucket{to=\"1\",le=\"0.001\"} 90\nh_bucket{to=\"1\",le=\"0.002\"} 90\n\
              h_bucket{to=\"1\",le=\"+Inf\"} 90\nh_bucket{to=\"2\",le=\"0.001\"} 0\n\
-             h_bucket{to=\"2\",le=\"0.002\"} 10\nh_bucket{to=\"2\",le=\"+Inf\"} 10\n"
-                .to_owned(),
+             h_bucket{to=\"2\",le=\"0.002\"} 10\nh_bucket{to=\"2\",le=\"+Inf\"} 10\n",
         );
-        assert_eq!((metrics.value("a"), metrics.info("i", "k")), (Some(2.5e9), Some("v")));
+        assert_eq!((metrics.value("a"), metrics.info("i", "k")), (Some(2.5e9), Some("v,\"w")));
         let expected = Percentile { above_s: 0.001, at_most_s: 0.002, samples: 100.0 };
         assert_eq!((metrics.p99("h"), metrics.p99("a")), (Some(expected), None));
     }
@@ -158,7 +157,7 @@ mod tests {
             let name = "ringbolt_request_stage_duration_seconds";
             let labels = r#"kind="write",stage="total""#;
             let (all, sum_s) = (fast + slow, f64::from(fast) * 0.25 + f64::from(slow) * 2.0);
-            Metrics(format!(
+            Metrics::parse(&format!(
                 "process_start_time_seconds {start_s}\n{name}_sum{{{labels}}} {sum_s}\n\
                  {name}_bucket{{{labels},le=\"0.5\"}} {fast}\n\
                  {name}_bucket{{{labels},le=\"+Inf\"}} {all}\n\

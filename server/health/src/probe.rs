@@ -284,7 +284,8 @@ fn try_read(patience: Duration, mut read: impl FnMut(Duration) -> io::Result<()>
 /// Fetches `/metrics`, which needs neither a login nor a quorum.
 pub fn scrape(endpoint: &Endpoint, settings: &Settings) -> Result<Metrics, String> {
     let timeout = settings.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT);
-    http_get(endpoint, "/metrics", timeout).map(Metrics).map_err(|error| match error.kind() {
+    let text = http_get(endpoint, "/metrics", timeout);
+    text.map(|text| Metrics::parse(&text)).map_err(|error| match error.kind() {
         ErrorKind::TimedOut => no_answer(timeout),
         _ => format!("{}; with --listen-client-http-urls, give those URLs", error_text(&error)),
     })

@@ -11,7 +11,7 @@ use ringbolt_connect::url::Url;
 use ringbolt_proto::etcdserverpb::{self, StatusResponse};
 
 use crate::discovery::parsed;
-use crate::metrics::{Metrics, id_label, label, whole};
+use crate::metrics::{Metrics, id_label, whole};
 use crate::probe::{Failure, FailureKind, PeerPort, Read, is_of_proxy};
 
 /// The most members of a cluster.
@@ -398,8 +398,8 @@ fn listed_in_metrics(all: &[&Answers]) -> Option<Vec<etcdserverpb::Member>> {
     };
     let scrapes = || all.iter().filter_map(|it| it.metrics.as_ref().ok());
     for (labels, _) in scrapes().flat_map(|it| it.series("ringbolt_member_info")) {
-        let is_learner = label(labels, "learner") == Some("true");
-        add(id_label(labels, "id")?, label(labels, "name").unwrap_or_default(), is_learner);
+        let is_learner = labels.get("learner") == Some("true");
+        add(id_label(labels, "id")?, labels.get("name").unwrap_or_default(), is_learner);
     }
     for metrics in scrapes() {
         let is_learner = metrics.value("etcd_server_is_learner") == Some(1.0);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ringbolt_health::metrics::{Metrics, Percentile, label};
+use ringbolt_health::metrics::{Metrics, Percentile};
 use ringbolt_health::{Member, Severity, Verdict, View};
 use ringbolt_proto::etcdserverpb::StatusResponse;
 use serde::Serialize;
@@ -242,7 +242,7 @@ fn quota(observation: &Observation, advice: &Advice) -> Option<Finding> {
 fn fullness(observation: &Observation) -> Option<Finding> {
     let ratios = observation.metrics.series("ringbolt_fullness_ratio");
     let (labels, ratio) = ratios.max_by(|one, other| one.1.total_cmp(&other.1))?;
-    let (resource, percent) = (label(labels, "resource")?, ratio * 100.0);
+    let (resource, percent) = (labels.get("resource")?, ratio * 100.0);
     let facts = format!("The {resource} is fullest, at {percent:.0} %. Writes stop at 100 %.");
     let next = match resource {
         "quota" => "Delete keys and compact, or raise quota-backend-bytes.",
@@ -341,7 +341,7 @@ fn symptoms(observation: &Observation) -> Vec<Finding> {
 
     for (labels, expiry_s) in metrics.series("ringbolt_certificate_expiry_timestamp_seconds") {
         let days = (expiry_s - observation.time_s) / DAY_S;
-        let flag = label(labels, "flag").unwrap_or("a flag");
+        let flag = labels.get("flag").unwrap_or("a flag");
         let cause = format!("A certificate of {flag} has {:.1} days left.", days.max(0.0));
         warn(days < CERTIFICATE_DAYS_MIN, "tls", cause, "Replace the file; it is reloaded.");
     }

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
-use crate::metrics::{id_label, label};
+use crate::metrics::id_label;
 use crate::probe::FailureKind;
 use crate::text::cause_and_next_step;
 use crate::view::{FailedEndpoint, Member, Presence, View, is_connected};
@@ -371,7 +371,7 @@ fn alarms(view: &View) -> Vec<Cause> {
         let Some(status) = &member.status else {
             let series = member.metrics.series("etcd_debugging_server_alarms");
             raised.extend(series.filter(|(_, count)| *count > 0.0).filter_map(|(labels, _)| {
-                Some((label(labels, "alarm_type")?, id_label(labels, "server_id")))
+                Some((labels.get("alarm_type")?, id_label(labels, "server_id")))
             }));
             continue;
         };

@@ -4,7 +4,6 @@
 //! finds those out for etcd too.
 
 use super::{Cause, Severity};
-use crate::metrics::label;
 use crate::view::Member;
 
 /// One value of the label `reason`.
@@ -137,7 +136,7 @@ pub fn of(member: &Member) -> Vec<Cause> {
 pub fn of_keyspaces(member: &Member) -> impl Iterator<Item = Cause> {
     let series = member.metrics.series("ringbolt_keyspace_problem");
     series.filter(|_| !member.is_learner).filter_map(|(labels, _)| {
-        let (keyspace, cause) = (label(labels, "keyspace")?, label(labels, "cause")?);
+        let (keyspace, cause) = (labels.get("keyspace")?, labels.get("cause")?);
         let cause =
             format!("The keyspace {keyspace} has a problem on {}: {cause}.", member.label());
         let next =
@@ -156,7 +155,7 @@ fn reported(member: &Member) -> impl Iterator<Item = &'static Problem> {
     let metrics = &member.metrics;
     let reasons: Vec<&str> = if metrics.value(NAME).is_some() {
         let series = metrics.series(NAME).filter(|(_, value)| *value > 0.0);
-        series.filter_map(|(labels, _)| label(labels, "reason")).collect()
+        series.filter_map(|(labels, _)| labels.get("reason")).collect()
     } else {
         let gauges = OLDER_GAUGES.iter().filter(|(_, gauge)| metrics.value(gauge) >= Some(1.0));
         gauges.map(|(reason, _)| *reason).collect()

@@ -147,7 +147,7 @@ impl Cluster {
         }
         let own = self.series.iter().filter(|(member, _)| *member == id);
         own.for_each(|(_, line)| text += &format!("{line}\n"));
-        Arc::new(Metrics(text))
+        Arc::new(Metrics::parse(&text))
     }
 
     fn view(mut self) -> View {

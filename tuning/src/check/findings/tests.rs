@@ -23,7 +23,7 @@ fn member(metrics: &str) -> Member {
         id: 1,
         presence: Presence::Answers,
         status: Some(status),
-        metrics: Metrics(format!("{metrics}\n{HEALTHY}")).into(),
+        metrics: Metrics::parse(&format!("{metrics}\n{HEALTHY}")).into(),
         serves_reads: Some(true),
         ..Member::default()
     }
@@ -83,7 +83,7 @@ fn memory_is_held_against_the_plan_for_what_the_member_shares() {
     let level = |stored: &str| {
         let text = "ringbolt_keyspace_info{fsync=\"safe\"} 1\nprocess_resident_memory_bytes 4e9\n";
         let mut member =
-            Member { metrics: Metrics(format!("{text}{stored}")).into(), ..member("") };
+            Member { metrics: Metrics::parse(&format!("{text}{stored}")).into(), ..member("") };
         member.status.as_mut().unwrap().db_size = 3_500_000_000;
         memory(&observe(&member), &advice).map(|finding| finding.level)
     };
