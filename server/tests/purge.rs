@@ -8,8 +8,7 @@ use std::time::Duration;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn resident_pages() -> u64 {
-    let sizes = std::fs::read_to_string("/proc/self/statm").expect("Linux has it");
-    sizes.split(' ').nth(1).and_then(|pages| pages.parse().ok()).expect("a number")
+    procfs::process::Process::myself().and_then(|own| own.statm()).expect("Linux has it").resident
 }
 
 static KEEPS: AtomicBool = AtomicBool::new(true);

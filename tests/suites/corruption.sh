@@ -62,7 +62,7 @@ sum() { # of segments, checkpoints and the marker; none may be left
 # What a refusal says: file, place, expected, found and the next command. The marker is one line.
 said_of() { # said_of FILE
     if [ "$1" = "$marker" ]; then
-        echo "data directory ${marker%/member/*}: the file member/ringbolt \(is damaged (expected .*, found .*)\|says layout .*\). If no later release ever ran here, only the file member/ringbolt is damaged; write it anew with: echo ringbolt data 8 > '$1'"
+        echo "data directory ${marker%/member/*}: the file member/ringbolt \(is damaged (expected .*, found .*)\|says layout .*\). If no later release ever ran here, only the file member/ringbolt is damaged; write it anew with: echo ringbolt data 8 > $1"
     else
         echo "$1 @ 0x[0-9a-f]*: ..*, expected ..*; \(nothing was changed; restore this directory from a copy, or give up what follows with .ringbolt recover --accept-loss --directory=\|the file was left as it is; restore this directory from a copy\)"
     fi

@@ -11,6 +11,8 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use procfs::FromRead;
+use procfs::process::{Stat, Status};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use signal_hook::consts::SIGHUP;
@@ -79,18 +81,13 @@ impl Terminal {
 /// Whether this process ignores `signal`, or `None` without `/proc`. Source: `proc_pid_status(5)`.
 #[must_use]
 pub fn is_ignored(signal: i32) -> Option<bool> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    Some(u64::from_str_radix(mask.trim(), 16).ok()? >> (signal - 1) & 1 == 1)
+    Some(Status::from_file("/proc/self/status").ok()?.sigign >> (signal - 1) & 1 == 1)
 }
 
 /// Whether this process's group has the terminal, or `None` if there is no terminal to ask about.
-/// Source: the fields `pgrp` and `tpgid` of `proc_pid_stat(5)`.
 fn is_in_foreground() -> Option<bool> {
-    let stat = std::fs::read_to_string("/proc/self/stat").ok()?;
-    let fields = Vec::from_iter(stat.rsplit_once(')')?.1.split_whitespace());
-    let (own, foreground) = (fields.get(2)?, fields.get(5)?);
-    (*foreground != "-1").then_some(own == foreground)
+    let stat = Stat::from_file("/proc/self/stat").ok()?;
+    (stat.tpgid != -1).then_some(stat.pgrp == stat.tpgid)
 }
 
 /// Other errors, such as a lack of file descriptors, say nothing about the terminal.

@@ -64,15 +64,10 @@ impl Member {
     /// Version 1 of control groups does not count the data in sockets, so it is added here.
     fn assert_within_limit(&self, what: &str) {
         assert_eq!(self.group.kills(), 0, "{what}");
-        let table = std::fs::read_to_string("/proc/net/tcp").expect("Linux");
-        let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-        let own = rows.filter(|row| row[1].ends_with(&format!(":{:04X}", self.port)));
-        let queues = own.flat_map(|row| row[4].split(':'));
-        let queued: u64 = queues.map(|it| u64::from_str_radix(it, 16).expect("a size")).sum();
-        let status = std::fs::read_to_string(format!("/proc/{}/status", self.server.pid()));
-        let status = status.expect("the process exists");
-        let kib = status.split_whitespace().skip_while(|word| *word != "RssAnon:").nth(1);
-        let resident = 1024 * kib.and_then(|it| it.parse::<u64>().ok()).expect("a number");
+        let sockets = procfs::net::tcp().expect("Linux");
+        let own = sockets.iter().filter(|socket| socket.local_address.port() == self.port);
+        let queued: u64 = own.map(|it| u64::from(it.rx_queue) + u64::from(it.tx_queue)).sum();
+        let resident = self.server.status_bytes("RssAnon:");
         println!("{what}: {} MiB, and {} MiB in sockets", resident >> 20, queued >> 20);
         assert!(resident + queued < LIMIT_BYTES, "{what}");
         self.server.call::<()>(Name::HealthCheck, &());

@@ -2,12 +2,14 @@
 //! another process has the lock, this module also finds out which one, so that the operator can be
 //! told.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use procfs::process::Process;
+use procfs::{Lock, LockType};
 use ringbolt_io::process;
 use rustix::fs::{major, minor};
 
@@ -83,13 +85,8 @@ fn announce(path: &Path, refusal: &str) -> String {
 /// visible.
 fn holder(path: &Path) -> Option<String> {
     let file = path.metadata().ok()?;
-    let wanted = format!("{:02x}:{:02x}:{}", major(file.dev()), minor(file.dev()), file.ino());
-    let locks = fs::read_to_string("/proc/locks").ok()?;
-    // proc_locks(5): `1: FLOCK ADVISORY WRITE 1234 fe:00:5678 0 EOF`.
-    let pid = locks.lines().find_map(|line| match Vec::from_iter(line.split_whitespace())[..] {
-        [_, "FLOCK", _, _, pid, file, ..] if file == wanted => pid.parse::<u32>().ok(),
-        _ => None,
-    })?;
-    let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?;
-    Some(format!("process {pid} ({})", name.trim_end()))
+    let wanted = (LockType::FLock, major(file.dev()), minor(file.dev()), file.ino());
+    let is_wanted = |it: &Lock| (it.lock_type.clone(), it.devmaj, it.devmin, it.inode) == wanted;
+    let pid = procfs::locks().ok()?.into_iter().find(is_wanted)?.pid?;
+    Some(format!("process {pid} ({})", Process::new(pid).ok()?.stat().ok()?.comm))
 }

@@ -22,7 +22,7 @@ use super::pairing::{PENDING, UNFINISHED};
 use super::{DirectoryState, KEYSPACES, migration};
 use crate::config::keyspace::DEFAULT_NAME;
 use crate::limits::MARKER_BYTES_MAX;
-use crate::process::fatal::io_error_text;
+use crate::process::fatal::{io_error_text, quoted};
 
 /// The name of the marker file, which identifies a store and gives the version of its layout.
 pub const MARKER: &str = "ringbolt";
@@ -83,8 +83,8 @@ pub(super) fn read(
     // characters that the JSON log escapes.
     let repair = format!(
         "If no later release ever ran here, only the file {name} is damaged; write it anew with: \
-         echo {PREFIX}{expected} > '{}'",
-        path.display().to_string().replace('\'', r"'\''")
+         echo {PREFIX}{expected} > {}",
+        quoted(&path)
     );
     match layout(&text) {
         None if text == UNFINISHED_TEXT => Err(format!(

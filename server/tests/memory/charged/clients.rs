@@ -90,11 +90,9 @@ impl Clients {
 
 /// Whether a thread of the server computes, or waits for a core or the disk.
 fn is_running(server: &Server) -> bool {
-    let threads = std::fs::read_dir(format!("/proc/{}/task", server.pid())).expect("it is alive");
-    threads.flatten().any(|thread| {
-        let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        stat.contains(") R ") || stat.contains(") D ")
-    })
+    let process = procfs::process::Process::new(server.pid().cast_signed());
+    let threads = process.and_then(|process| process.tasks()).expect("it is alive");
+    threads.flatten().any(|thread| thread.stat().is_ok_and(|it| matches!(it.state, 'R' | 'D')))
 }
 
 impl Client {
