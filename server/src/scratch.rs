@@ -3,15 +3,16 @@
 use std::fs;
 use std::path::PathBuf;
 
+use tempfile::TempDir;
+
 /// A directory that is removed on drop.
-pub struct Scratch(pub PathBuf);
+pub struct Scratch(pub PathBuf, #[expect(dead_code, reason = "it acts on drop")] TempDir);
 
 impl Scratch {
-    /// Creates the directory. `name` must differ between tests.
+    /// Creates a directory with `name` in its path.
     pub fn new(name: &str) -> Scratch {
-        let path = std::env::temp_dir().join(format!("ringbolt-{name}-{}", std::process::id()));
-        fs::create_dir_all(&path).expect("a temporary directory");
-        Scratch(path)
+        let directory = TempDir::with_prefix(name).expect("a temporary directory");
+        Scratch(directory.path().into(), directory)
     }
 
     /// Writes the file `name`, creates its folders if needed, and returns its path.
@@ -20,11 +21,5 @@ impl Scratch {
         fs::create_dir_all(path.parent().expect("it is below the directory")).expect("a folder");
         fs::write(&path, contents).expect("a temporary file");
         path
-    }
-}
-
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _best_effort = fs::remove_dir_all(&self.0);
     }
 }

@@ -1,7 +1,9 @@
 //! The verdict and the table of the members as text. All text from a server is escaped.
 
-use indicatif::HumanBytes;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_connect::text::printable;
+use textwrap::Options;
+use textwrap::WordSplitter::NoHyphenation;
 
 use crate::{Member, Verdict, View};
 
@@ -37,15 +39,14 @@ pub fn verdict_within(verdict: &Verdict, columns: usize) -> String {
 
 /// The cells of a member under [`MEMBER_HEADER`].
 pub fn member_cells(member: &Member, verdict: &Verdict) -> [String; MEMBER_HEADER.len()] {
-    let size = |bytes: Option<u64>| bytes.map(|bytes| HumanBytes(bytes).to_string());
     let cells = [
         Some(printable(&member.name)).filter(|name| !name.is_empty()),
         Some(format!("{:x}", member.id)),
         Some(member.role().to_owned()),
         Some(verdict.state_of(member).to_owned()),
         member.lag.map(|lag| lag.to_string()),
-        size(member.resident_bytes()),
-        size(member.db_size_bytes()),
+        member.resident_bytes().map(size_text),
+        member.db_size_bytes().map(size_text),
     ];
     cells.map(|cell| cell.unwrap_or_else(|| NONE.to_owned()))
 }
@@ -92,18 +93,10 @@ pub fn wrap(paragraph: &str, first: &str, rest: &str) -> String {
 }
 
 fn wrap_within(paragraph: &str, first: &str, rest: &str, columns: usize) -> String {
-    let (mut out, mut column) = (first.to_owned(), first.len());
-    for (index, word) in paragraph.split_ascii_whitespace().map(printable).enumerate() {
-        let width = word.chars().count();
-        if index > 0 {
-            let fits = column + 1 + width <= columns;
-            out += &if fits { " ".to_owned() } else { format!("\n{rest}") };
-            column = if fits { column + 1 } else { rest.len() };
-        }
-        out += &word;
-        column += width;
-    }
-    out + "\n"
+    let words = Vec::from_iter(paragraph.split_ascii_whitespace().map(printable));
+    // Break only between words, so that a flag or a URL can be copied.
+    let options = Options::new(columns).break_words(false).word_splitter(NoHyphenation);
+    textwrap::fill(&words.join(" "), options.initial_indent(first).subsequent_indent(rest)) + "\n"
 }
 
 /// Splits an error of the form "cause; next step", and makes a sentence of the next step.

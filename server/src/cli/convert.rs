@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{ArgGroup, Parser, ValueHint};
-use indicatif::HumanBytes;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_engine::state::quota::effective_quota_bytes;
 use ringbolt_engine::store::NewStore;
 use ringbolt_io::process;
@@ -137,11 +137,7 @@ fn dry_run(data_dir: &Path, wal_dir: Option<&Path>, config: Option<&Config>) -> 
         Inspection::Loaded(loaded) => loaded,
         Inspection::Running { database_bytes, refusal } => {
             let needs = Needs::estimate(database_bytes, budget);
-            print_rows(
-                &[("etcd's database", HumanBytes(database_bytes).to_string())],
-                &needs,
-                data_dir,
-            );
+            print_rows(&[("etcd's database", size_text(database_bytes))], &needs, data_dir);
             print("These are estimates: the keys cannot be read while etcd runs.");
             warn(needs.warnings(quota).into_iter().chain(needs.check(data_dir, wal_dir).err()));
             return Err(refusal);
@@ -175,8 +171,8 @@ fn dry_run(data_dir: &Path, wal_dir: Option<&Path>, config: Option<&Config>) -> 
 
 fn print_rows(rows: &[(&str, String)], needs: &Needs, data_dir: &Path) {
     let of = |needed: u64, available: Option<u64>| match available {
-        Some(available) => format!("{} of {}", HumanBytes(needed), HumanBytes(available)),
-        None => HumanBytes(needed).to_string(),
+        Some(available) => format!("{} of {}", size_text(needed), size_text(available)),
+        None => size_text(needed),
     };
     let needed = [
         ("memory needed", of(needs.memory_bytes, process::memory_bytes())),

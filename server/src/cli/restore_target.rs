@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use ringbolt_connect::quantity::size_text;
 use ringbolt_engine::mvcc::HashKv;
 use ringbolt_engine::replica::Identity;
 use ringbolt_engine::state::members::{bootstrap_member_id, cluster_id};
@@ -251,7 +252,7 @@ impl fmt::Display for Restored {
             ("compacted revision", compact_revision.max(0).to_string()),
             ("keys", self.keys.to_string()),
             ("leases", self.leases.to_string()),
-            ("size", indicatif::HumanBytes(self.size_bytes).to_string()),
+            ("size", size_text(self.size_bytes)),
             ("hashkv", hash.to_string()),
         ];
         let lines = rows.map(|(name, value)| format!("{name:<20}{value}"));

@@ -763,7 +763,8 @@ fn versions_and_help() {
 /// Symlinks and `..` must not let two keyspaces share a directory and serve each other's data.
 #[test]
 fn keyspaces_share_no_directory_under_another_name() {
-    let base = std::env::temp_dir().join(format!("ringbolt-places-{}", std::process::id()));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let base = directory.path();
     std::fs::create_dir_all(base.join("x")).expect("a directory");
     std::os::unix::fs::symlink("x", base.join("y")).expect("a link");
     let rejection = |data: &str, first: &str, second: &str| {
@@ -782,5 +783,4 @@ fn keyspaces_share_no_directory_under_another_name() {
     }
     let error = rejection("data", "data", "y");
     assert!(error.contains("--keyspace one:") && error.contains("belongs to default"), "{error}");
-    std::fs::remove_dir_all(&base).expect("the test created it");
 }

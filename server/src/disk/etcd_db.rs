@@ -11,7 +11,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN};
-use indicatif::HumanBytes;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_engine::etcd_files::ReadAt;
 use ringbolt_engine::replica::MemoryLimit;
 use ringbolt_io::{error_text, process};
@@ -113,7 +113,7 @@ impl EtcdFile {
             "the store does not fit in the {} of memory that this \
              machine or container has, and Ringbolt keeps all data in memory; give it more, or \
              compact the store in etcd first",
-            HumanBytes(total)
+            size_text(total)
         );
         Err(io::Error::new(io::ErrorKind::OutOfMemory, message))
     }

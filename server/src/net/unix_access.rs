@@ -233,7 +233,9 @@ mod tests {
     /// The default socket is in the private data directory, whether that exists yet or not.
     #[test]
     fn a_socket_in_a_private_directory_is_reported() {
-        let data = Path::new("/tmp").join(format!("ringbolt-hidden-{}", std::process::id()));
+        let parent = tempfile::tempdir_in("/tmp").unwrap();
+        let data = parent.path().join("data");
+        std::fs::set_permissions(&parent, std::fs::Permissions::from_mode(0o711)).unwrap();
         let (config, _) =
             expect_run(load_args(&["ringbolt", "--data-dir", data.to_str().unwrap()]));
         let count = |rules| access(rules).unwrap().hidden_sockets(&config).len();
@@ -243,6 +245,5 @@ mod tests {
             std::fs::set_permissions(&data, std::fs::Permissions::from_mode(mode)).unwrap();
             assert_eq!(count("gid=20"), warnings, "{mode:o}");
         }
-        std::fs::remove_dir(&data).unwrap();
     }
 }

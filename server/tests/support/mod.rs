@@ -14,7 +14,6 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStderr, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use prost::Message;
@@ -24,6 +23,7 @@ use rustix::process::{
     Pid, Resource, Rlimit, Signal, WaitOptions, getrlimit, kill_process, setrlimit, waitpid,
 };
 use serde_json::Value;
+use tempfile::TempDir;
 
 pub use self::grpc::Call;
 
@@ -38,6 +38,7 @@ pub struct Harness {
     pub path: PathBuf,
     /// A command with its arguments, such as `nsenter`, that runs each program and shell.
     pub wrapper: Vec<String>,
+    _directory: TempDir,
 }
 
 /// A server process, killed with SIGKILL when dropped.
@@ -51,13 +52,10 @@ pub struct Server {
 impl Harness {
     /// An empty directory with `name` in its path.
     pub fn new(name: &str) -> Harness {
-        static COUNT: AtomicU32 = AtomicU32::new(0);
         // mimalloc has turned huge pages off in this process too, and a server would inherit that.
         let _best_effort = rustix::thread::disable_transparent_huge_pages(false);
-        let (pid, number) = (std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let path = std::env::temp_dir().join(format!("ringbolt-{name}-{pid}-{number}"));
-        fs::create_dir(&path).expect("a temporary directory");
-        Harness { path, wrapper: Vec::new() }
+        let _directory = TempDir::with_prefix(format!("ringbolt-{name}-")).expect("a directory");
+        Harness { path: _directory.path().into(), wrapper: Vec::new(), _directory }
     }
 
     /// The program without arguments, in the directory and with an empty environment.
@@ -160,12 +158,6 @@ fn walk(directory: &Path, all: &mut Vec<(PathBuf, Option<String>)>) {
             walk(&path, all);
         }
         all.push((path.clone(), is_small.then(|| fs::read_to_string(&path).unwrap_or_default())));
-    }
-}
-
-impl Drop for Harness {
-    fn drop(&mut self) {
-        let _ = fs::remove_dir_all(&self.path);
     }
 }
 

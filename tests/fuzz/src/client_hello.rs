@@ -38,12 +38,12 @@ static LISTENER: LazyLock<Arc<Tls>> = LazyLock::new(|| {
         format!("-----BEGIN {label}-----\n{text}\n-----END {label}-----\n")
     };
     let (certificate, key) = self_signed();
-    let file = std::env::temp_dir().join(format!("ringbolt-fuzz-{}.pem", std::process::id()));
+    let file = tempfile::NamedTempFile::new().expect("a temporary file");
     let contents = pem("CERTIFICATE", certificate) + &pem("PRIVATE KEY", key);
     std::fs::write(&file, contents).expect("the temporary directory is writable");
     let mut arguments = vec!["ringbolt".into(), "--listen-peer-urls=https://127.0.0.1:1".into()];
     let flags = ["cert", "key", "trusted-ca"];
-    arguments.extend(flags.map(|flag| format!("--peer-{flag}-file={}", file.display())));
+    arguments.extend(flags.map(|flag| format!("--peer-{flag}-file={}", file.path().display())));
     let input = Input {
         arguments: &arguments,
         environment: &[],
@@ -52,7 +52,6 @@ static LISTENER: LazyLock<Arc<Tls>> = LazyLock::new(|| {
     };
     let Outcome::Run(config, _) = load(&input) else { panic!("{arguments:?} are valid") };
     let tls = Tls::load(&config, &Reloader::new());
-    std::fs::remove_file(file).expect("the file was just written");
     tls.expect("the certificate fits its key")
 });
 

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use procfs::FromRead;
+use procfs::process::StatM;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::{ClientConfig, RootCertStore};
 
@@ -13,7 +15,6 @@ use crate::rig::process::{Launcher, Process, free_address};
 use crate::rig::wire::Wire;
 
 const READY_TIME_MAX: Duration = Duration::from_secs(20);
-const PAGE_BYTES: u64 = 4096;
 
 /// A running server. It is killed when dropped.
 pub struct Server {
@@ -89,10 +90,8 @@ pub fn open_files(process: u32) -> usize {
 /// The current resident set size of a process.
 #[must_use]
 pub fn resident_bytes(process: u32) -> u64 {
-    let text = fs::read_to_string(format!("/proc/{process}/statm")).unwrap_or_default();
-    let pages: u64 =
-        text.split_whitespace().nth(1).and_then(|pages| pages.parse().ok()).unwrap_or(0);
-    pages * PAGE_BYTES
+    StatM::from_file(format!("/proc/{process}/statm"))
+        .map_or(0, |pages| pages.resident * procfs::page_size())
 }
 
 /// Writes a self-signed certificate and its key into `server.pem`, and returns a client that trusts

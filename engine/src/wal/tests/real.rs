@@ -12,8 +12,8 @@ use crate::wal::{Batch, Mode, OpenError, Ticket, Wal, WalConfig};
 #[test]
 fn survives_on_a_real_disk() {
     for mode in [Mode::Safe, Mode::NoFsync] {
-        let directory = std::env::temp_dir().join(format!("ringbolt-wal-{mode:?}"));
-        let _ = std::fs::remove_dir_all(&directory);
+        let temporary = tempfile::tempdir().expect("a temporary directory");
+        let directory = temporary.path().join("wal");
         let config = WalConfig { segment_bytes_first: 4 << 20, ..WalConfig::new(mode) };
         let (home, first) = (directory.clone(), config.clone());
         run(move |io| async move {
@@ -52,16 +52,14 @@ fn survives_on_a_real_disk() {
             assert_eq!(wal.gauges().oldest_index, RaftIndex(1));
             wal.close().await.expect("a healthy disk");
         });
-        std::fs::remove_dir_all(&directory).expect("the test owns the file");
     }
 }
 
 /// A linked checkpoint may be a backup, so it must be neither truncated nor reused as the reserve.
 #[test]
 fn a_linked_file_is_not_disposed_of() {
-    let directory = std::env::temp_dir().join("ringbolt-wal-links");
-    let _ = std::fs::remove_dir_all(&directory);
-    let home = directory.clone();
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let home = temporary.path().join("wal");
     run(move |io| async move {
         let created = Wal::create(&io, &home, IDENTITY, super::tiny(Mode::Safe)).await;
         let (wal, _) = created.expect("the WAL is created");
@@ -78,16 +76,14 @@ fn a_linked_file_is_not_disposed_of() {
         assert_eq!(wal.take_reserve().await, None, "a linked file does not become the reserve");
         wal.close().await.expect("a healthy disk");
     });
-    std::fs::remove_dir_all(&directory).expect("the test owns the file");
 }
 
 /// After a power loss, a reserve's name can refer to the same file as a checkpoint. Adopting that
 /// reserve would let the next checkpoint overwrite or truncate the other.
 #[test]
 fn a_linked_reserve_is_not_adopted() {
-    let directory = std::env::temp_dir().join("ringbolt-wal-linked-reserve");
-    let _ = std::fs::remove_dir_all(&directory);
-    let home = directory.clone();
+    let temporary = tempfile::tempdir().expect("a temporary directory");
+    let home = temporary.path().join("wal");
     run(move |io| async move {
         let created = Wal::create(&io, &home, IDENTITY, super::tiny(Mode::Safe)).await;
         created.expect("the WAL is created").0.close().await.expect("a healthy disk");
@@ -101,7 +97,6 @@ fn a_linked_reserve_is_not_adopted() {
         assert!(std::fs::read(&other).expect("readable") == content, "the other file changed");
         wal.close().await.expect("a healthy disk");
     });
-    std::fs::remove_dir_all(&directory).expect("the test owns the file");
 }
 
 fn run<F: Future<Output = ()> + 'static>(main: impl FnOnce(ringbolt_io::Io) -> F) {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use indicatif::HumanBytes;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_proto::ringboltpb::Position;
 use serde_json::{Value, json};
 
@@ -168,7 +168,7 @@ fn as_tables(fulls: &[&Object], stretches: &[Stretch]) -> String {
             format!("{:x}", full.end.cluster_id),
             seconds(full.end.time_ns),
             full.end.revision.to_string(),
-            HumanBytes(full.bytes).to_string(),
+            size_text(full.bytes),
             if full.is_encrypted() { "yes" } else { "no" }.to_owned(),
             keys_text(&full.end),
             history_id(&full.end).unwrap_or_else(|| "-".into()),
@@ -188,7 +188,7 @@ fn as_tables(fulls: &[&Object], stretches: &[Stretch]) -> String {
             format!("{} to {}", first.revision, last.revision),
             match segments {
                 0 => "-".to_owned(),
-                _ => format!("{segments} segments, {}", HumanBytes(*log_bytes)),
+                _ => format!("{segments} segments, {}", size_text(*log_bytes)),
             },
             status.to_owned(),
         ]);

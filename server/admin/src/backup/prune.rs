@@ -1,6 +1,6 @@
 //! `backup prune`: deletes what the retention flags do not keep.
 
-use indicatif::HumanBytes;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_server::cli::progress;
 
 use super::archive::{Decryption, Evidence, Expired, Pruned, Retention};
@@ -45,7 +45,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     }
     let mut report = table(&["cluster", "full backup", "revision", "size"]);
     for full in expired.objects.iter().rev().filter(|object| object.is_full()) {
-        let (end, size) = (&full.end, HumanBytes(full.bytes).to_string());
+        let (end, size) = (&full.end, size_text(full.bytes));
         let cluster = format!("{:x}", end.cluster_id);
         report.add_row([cluster, seconds(end.time_ns), end.revision.to_string(), size]);
     }
@@ -56,7 +56,7 @@ pub fn run(options: &Options) -> Result<(), String> {
     print(format!(
         "{verb} {fulls} full backups, {segments} log segments and {leftovers} unfinished uploads: \
          {}.\n",
-        HumanBytes(bytes)
+        size_text(bytes)
     ))?;
     expired.require_proofs()
 }

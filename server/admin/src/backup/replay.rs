@@ -6,6 +6,7 @@
 use std::io::IsTerminal;
 use std::ops::ControlFlow;
 
+use ringbolt_connect::quantity::size_text;
 use ringbolt_engine::limits::COUNTER_MAX;
 use ringbolt_engine::mvcc::{EventRef, Importer, Mvcc};
 use ringbolt_engine::state::{Command, Envelope, LogEntry, State, StateConfig, etcd};
@@ -248,6 +249,6 @@ fn check_memory(bytes: u64, memory_bytes: u64) -> Result<(), ReadError> {
     Err(ReadError::Fatal(format!(
         "the store takes more than three quarters of this machine's {} of memory; use a machine \
          that could run it",
-        indicatif::HumanBytes(memory_bytes)
+        size_text(memory_bytes)
     )))
 }

@@ -9,6 +9,7 @@ use ringbolt_engine::mvcc::{KeyRange, Mvcc, Values};
 use ringbolt_engine::state::{ForeignState, State};
 use ringbolt_engine::{LeaseId, Revision};
 use rusqlite::Connection;
+use tempfile::TempDir;
 
 use super::endpoint::{Endpoint, TlsFlags};
 use super::{export, import};
@@ -16,25 +17,19 @@ use super::{export, import};
 /// The path of an SQLite file, in a directory that is removed on drop.
 struct File {
     path: PathBuf,
+    _directory: TempDir,
     _no_child_process: RwLockReadGuard<'static, ()>,
 }
 
 impl File {
     fn new(name: &str) -> File {
-        let directory = std::env::temp_dir().join(format!("kine-{name}-{}", std::process::id()));
-        fs::create_dir_all(&directory).unwrap();
+        let _directory = TempDir::with_prefix(name).unwrap();
         let _no_child_process = crate::CHILD_PROCESSES.read().unwrap();
-        File { path: directory.join("state.db"), _no_child_process }
+        File { path: _directory.path().join("state.db"), _directory, _no_child_process }
     }
 
     fn endpoint(&self) -> Endpoint {
         Endpoint::Sqlite(self.path.clone())
-    }
-}
-
-impl Drop for File {
-    fn drop(&mut self) {
-        fs::remove_dir_all(self.path.parent().unwrap()).unwrap();
     }
 }
 

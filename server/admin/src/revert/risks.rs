@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use indicatif::HumanBytes;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Registry, VOLUMES};
@@ -114,8 +114,8 @@ impl Risks {
                 "the plan needs up to {} and the quota leaves {}, so the alarm NOSPACE may stop \
                  all clients; raise --quota-backend-bytes, or save a snapshot for --from and then \
                  compact",
-                HumanBytes(self.quota_bytes),
-                HumanBytes(free)
+                size_text(self.quota_bytes),
+                size_text(free)
             )
         });
         let risks = risks.map(|(risk, key)| format!("{}: {risk}", key_text(key)));

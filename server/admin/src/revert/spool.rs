@@ -10,6 +10,7 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use prost::Message;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_io::error_text;
 use ringbolt_server::cli::temporary;
 
@@ -116,10 +117,10 @@ impl Spool {
     fn flush(&mut self) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file,
-            None => self.file.insert(temporary::unnamed_file(&temporary_directory())?),
+            None => self.file.insert(tempfile::tempfile_in(temporary_directory())?),
         };
         if temporary::free_bytes(file).is_some_and(|free| free < SPOOL_FREE_BYTES_MIN) {
-            let least = indicatif::HumanBytes(SPOOL_FREE_BYTES_MIN);
+            let least = size_text(SPOOL_FREE_BYTES_MIN);
             return Err(io::Error::other(format!("less than {least} are free")));
         }
         file.write_all_at(&self.tail, self.file_bytes)?;

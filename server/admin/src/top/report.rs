@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use indicatif::HumanBytes;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_health::metrics::Latency;
 use ringbolt_health::text::{MEMBER_HEADER, MEMBER_TEXT_COLUMNS, NONE, member_cells};
 use ringbolt_health::{Member, Verdict, View};
@@ -331,7 +331,7 @@ fn cells(names: &[&'static str], rows: &[Row]) -> Cells {
             clippy::cast_sign_loss,
             reason = "a rate, for display"
         )]
-        let size = |bytes: &f64| HumanBytes(bytes.round() as u64).to_string();
+        let size = |bytes: &f64| size_text(bytes.round() as u64);
         let time = format!("{:.1} ms", time * 1e3);
         let figures =
             [format!("{calls:.1}"), size(written), size(read), watchers.to_string(), time];

@@ -8,4 +8,5 @@ mod tests;
 mod time;
 
 pub use duration::{duration, duration_or_seconds, duration_text, positive};
+pub use size::size_text;
 pub use time::time;

@@ -67,12 +67,13 @@ fn printed_durations_are_read_back() {
 fn sizes_have_decimal_and_binary_units() {
     let decimal = [("8GB", 8_000_000_000_u64), ("8g", 8_000_000_000), ("2kB", 2000), ("5B", 5)];
     let binary = [("8Gi", 8 << 30), ("1.5 MiB", 3 << 19), ("0.1KiB", 102), ("1PiB", 1 << 50)];
-    for (text, bytes) in decimal.into_iter().chain(binary).chain([("8", 8)]) {
+    for (text, bytes) in decimal.into_iter().chain(binary).chain([("8", 8), ("0\u{a0}kB", 0)]) {
         assert_eq!(size::bytes(text), Ok(bytes), "{text}");
     }
     for text in ["", "8", "8 ", "GB", "1,5GB", "1.2.3GB", "0.5B", "-1GB", "9999999TiB", "8X"] {
         assert_eq!(size::parse(text), None, "{text}");
     }
+    assert_eq!([1023, 3 << 19].map(size_text), ["1023 B", "1.50 MiB"]);
 }
 
 #[test]

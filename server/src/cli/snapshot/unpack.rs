@@ -8,7 +8,7 @@ use std::io::{self, BufReader, Read, Write};
 use std::path::Path;
 
 use flate2::read::MultiGzDecoder;
-use indicatif::HumanBytes;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_engine::etcd_files::bbolt::read::Layout;
 use ringbolt_io::{error_text, process};
 use zip::ZipArchive;
@@ -91,7 +91,7 @@ pub(super) fn stream(
             let memory = process::memory_bytes().unwrap_or(u64::MAX);
             let limit = memory.min(temporary::free_bytes(&archive.file).unwrap_or(u64::MAX) / 2);
             if archive.append(format, &mut from.take(limit + 1), None)? > limit {
-                let limit = HumanBytes(limit);
+                let limit = size_text(limit);
                 return Err(format!("it is a zip archive of over {limit}; give it as a file"));
             }
             unzip(archive.file, directory)
@@ -119,7 +119,7 @@ fn copy_database(format: Format, content: &mut dyn Read, directory: &Path) -> Re
     let size = Layout::read(&&head[..]).map_err(|error| explain(&head, error))?.size();
     let mut plain = Temporary::create(directory)?;
     if let Some(free) = temporary::free_bytes(&plain.file).filter(|free| *free < size) {
-        let (size, free) = (HumanBytes(size), HumanBytes(free));
+        let (size, free) = (size_text(size), size_text(free));
         return Err(cannot_store(directory, &format!("it needs {size}, and {free} are free")));
     }
     let limit = size.saturating_add(SNAPSHOT_TAIL_BYTES_MAX);
@@ -128,8 +128,8 @@ fn copy_database(format: Format, content: &mut dyn Read, directory: &Path) -> Re
         return Err(format!(
             "it goes on for more than {} after the end of its database of {}, which no snapshot \
              does; use another copy",
-            HumanBytes(SNAPSHOT_TAIL_BYTES_MAX),
-            HumanBytes(size)
+            size_text(SNAPSHOT_TAIL_BYTES_MAX),
+            size_text(size)
         ));
     }
     Ok(plain.file)
@@ -143,7 +143,7 @@ struct Temporary<'a> {
 
 impl Temporary<'_> {
     fn create(directory: &Path) -> Result<Temporary<'_>, String> {
-        let created = temporary::unnamed_file(directory);
+        let created = tempfile::tempfile_in(directory);
         let file = created.map_err(|error| cannot_store(directory, &error_text(&error)))?;
         Ok(Temporary { file, directory })
     }

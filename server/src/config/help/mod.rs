@@ -5,6 +5,11 @@ mod suggestions;
 pub(super) use suggestions::edit_distance;
 pub use suggestions::{hint_for_word, nearest, nearest_of};
 
+use textwrap::Options;
+use textwrap::WordSeparator::Custom;
+use textwrap::WordSplitter::NoHyphenation;
+use textwrap::core::Word;
+
 use super::Personality;
 use super::effect::NO_EFFECT;
 use super::table::{Flag, Group, Kind, find, flags};
@@ -175,16 +180,10 @@ fn entry(flag: &Flag, personality: Personality) -> String {
 
 /// Wraps a paragraph. Its first line starts with `first`, and the others with `rest`.
 fn wrap(paragraph: &str, first: &str, rest: &str) -> String {
-    let (mut text, mut line) = (String::new(), first.to_owned());
     // A format such as `PREFIX[,keys=N][,bytes=SIZE]` has no spaces, and can be longer than a line.
-    for piece in paragraph.split_inclusive([' ', ']']) {
-        if line.len() + piece.trim_end().len() > COLUMNS {
-            text += &format!("{}\n", line.trim_end());
-            rest.clone_into(&mut line);
-        }
-        line += piece;
-    }
-    text + &line + "\n"
+    let pieces = Custom(|line| Box::new(line.split_inclusive([' ', ']']).map(Word::from)));
+    let options = Options::new(COLUMNS).word_separator(pieces).word_splitter(NoHyphenation);
+    textwrap::fill(paragraph, options.initial_indent(first).subsequent_indent(rest)) + "\n"
 }
 
 /// Returns a flag's default as shown in `--help` and the man page.

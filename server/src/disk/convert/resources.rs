@@ -5,7 +5,7 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use indicatif::HumanBytes;
+use ringbolt_connect::quantity::size_text;
 use ringbolt_engine::store::NewStore;
 use ringbolt_io::process;
 
@@ -70,8 +70,8 @@ impl Needs {
                 "Ringbolt keeps all keys and their history in memory: this store needs at least \
                  {}, but the process may use {}; raise its memory limit, or start etcd again and \
                  compact",
-                HumanBytes(self.memory_bytes),
-                HumanBytes(memory)
+                size_text(self.memory_bytes),
+                size_text(memory)
             ));
         }
         self.check_disks(data_dir, wal).map_err(|short| format!("the conversion needs {short}"))
@@ -88,12 +88,12 @@ impl Needs {
     /// Advice for a store that takes most of the memory, or of the quota `quota_bytes`.
     #[must_use]
     pub fn warnings(&self, quota_bytes: Option<u64>) -> Vec<String> {
-        let (size, mut warnings) = (HumanBytes(self.store_bytes), Vec::new());
+        let (size, mut warnings) = (size_text(self.store_bytes), Vec::new());
         if let Some(quota) = quota_bytes.filter(|quota| self.store_bytes >= quota / 4 * 3) {
             warnings.push(format!(
                 "Ringbolt counts {size} for this store, and writes raise a NOSPACE alarm at the \
                  quota of {}; start with --quota-backend-bytes={}",
-                HumanBytes(quota),
+                size_text(quota),
                 (2 * self.store_bytes).next_multiple_of(MIB)
             ));
         }
@@ -101,8 +101,8 @@ impl Needs {
             warnings.push(format!(
                 "this store takes {} of the {} of memory that the process may use; raise that \
                  limit before the store grows",
-                HumanBytes(self.memory_bytes),
-                HumanBytes(memory)
+                size_text(self.memory_bytes),
+                size_text(memory)
             ));
         }
         warnings
@@ -140,9 +140,9 @@ fn check_disk(path: &Path, needed: u64) -> Result<(), String> {
     match free_bytes(path) {
         Some(free) if free < needed => Err(format!(
             "{}, but {} has {} free; make room, and check with: df -h {}",
-            HumanBytes(needed),
+            size_text(needed),
             path.display(),
-            HumanBytes(free),
+            size_text(free),
             quoted(path)
         )),
         _ => Ok(()),

@@ -3,29 +3,21 @@
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
 
 use jiff::tz::{TimeZone, offset};
 use ringbolt_io::time::WallTime;
 
 use super::*;
+use crate::scratch::Scratch;
 
 /// 2026-11-30T10:34:49.476 UTC.
 const NOW: WallTime = WallTime(1_796_034_889_476_665_097);
 
-/// A temporary directory path. The directory is removed on drop.
-struct Scratch(PathBuf);
-
 impl Scratch {
-    fn new(name: &str) -> Scratch {
-        Scratch(std::env::temp_dir().join(format!("ringbolt-log-{name}-{}", std::process::id())))
-    }
-
     fn with(name: &str, files: &[&str]) -> Scratch {
         let scratch = Scratch::new(name);
-        fs::create_dir(&scratch.0).expect("a temporary directory");
         for file in files {
-            fs::write(scratch.0.join(file), file).expect("a temporary file");
+            scratch.write(file, file);
         }
         scratch
     }
@@ -46,17 +38,12 @@ impl Scratch {
     }
 }
 
-impl Drop for Scratch {
-    fn drop(&mut self) {
-        let _may_not_exist = fs::remove_dir_all(&self.0);
-    }
-}
-
 /// A file is rotated before it exceeds its size limit. The new file inherits the old file's mode,
 /// even if the old file was deleted.
 #[test]
 fn rotation() {
     let scratch = Scratch::new("plain");
+    fs::remove_dir(&scratch.0).expect("it is empty");
     let path = scratch.0.join("e.log");
     let rotation = Rotation { maxsize: 1, maxbackups: 1, ..Rotation::default() };
     let mut file = RotatingFile::open(&path, &rotation).expect("the directory is created");
@@ -77,7 +64,7 @@ fn backups_are_compressed_and_counted() {
     let scratch = Scratch::new("gzip");
     let path = scratch.0.join("e.log");
     let rotation = Rotation { maxsize: 1, maxbackups: 2, compress: true, ..Rotation::default() };
-    let mut file = RotatingFile::open(&path, &rotation).expect("the directory is created");
+    let mut file = RotatingFile::open(&path, &rotation).expect("the directory is writable");
     fs::set_permissions(&path, fs::Permissions::from_mode(0o640)).expect("it is ours");
     let lines = ["a", "b", "c", "d"].map(|letter| letter.repeat(700 * 1024));
     for line in &lines {

@@ -126,14 +126,14 @@ fn compare(
 ) -> Result<usize, String> {
     let start = Instant::now();
     let name = case.file_stem().unwrap_or_default().to_string_lossy();
-    let directory = std::env::temp_dir().join(format!("compare-{}-{name}", std::process::id()));
+    let temporary = tempfile::TempDir::with_prefix("compare-").map_err(|it| it.to_string())?;
+    let directory = temporary.path();
     let etcd = options.peers.join("etcd");
     let (theirs, ours) = std::thread::scope(|scope| {
-        let theirs = scope.spawn(|| run_case("etcd", &etcd, ARGS, &directory, client, steps));
-        let ours = run_case("ours", &options.ours, &options.ours_args, &directory, client, steps);
+        let theirs = scope.spawn(|| run_case("etcd", &etcd, ARGS, directory, client, steps));
+        let ours = run_case("ours", &options.ours, &options.ours_args, directory, client, steps);
         (theirs.join().expect("the runner does not panic"), ours)
     });
-    let _ = std::fs::remove_dir_all(&directory);
     let (theirs, ours) = (theirs?, ours?);
     // Hold the lock, so that the report of this case is printed in one piece.
     let _stdout = std::io::stdout().lock();

@@ -19,6 +19,7 @@ use ringbolt_engine::state::{Command, Envelope, RollingHash, State, StateConfig}
 use ringbolt_engine::{RaftIndex, Term};
 use ringbolt_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 use ringbolt_proto::ringboltpb::{Entry, Position};
+use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
 use super::archive::{
@@ -46,6 +47,7 @@ struct Place {
     runtime: Runtime,
     recipients: Recipients,
     identities: Identities,
+    _directory: TempDir,
 }
 
 impl ClusterLog {
@@ -116,14 +118,14 @@ impl ClusterLog {
 
 impl Place {
     fn new(name: &str) -> Place {
-        let name = format!("ringbolt-archive-{}-{name}", std::process::id());
-        let root = std::env::temp_dir().join(name);
+        let _directory = TempDir::new().unwrap();
+        let root = _directory.path().join(name);
         let url = format!("file://{}", root.display());
         let archive = Archive::open(&Location { url, ..Location::default() }).unwrap();
         let runtime = crate::runtime().unwrap();
         runtime.block_on(archive.prepare()).unwrap();
         let (recipients, identities) = (Recipients::default(), Identities::default());
-        Place { root, archive, runtime, recipients, identities }
+        Place { root, archive, runtime, recipients, identities, _directory }
     }
 
     fn full(&self, history: &ClusterLog, index: usize) -> PathBuf {
@@ -188,12 +190,6 @@ impl Place {
 
     fn refusal(&self, goal: Goal) -> String {
         self.reach(goal).map(|(state, _)| state.applied()).unwrap_err()
-    }
-}
-
-impl Drop for Place {
-    fn drop(&mut self) {
-        fs::remove_dir_all(&self.root).unwrap();
     }
 }
 
