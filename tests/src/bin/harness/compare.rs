@@ -1,5 +1,5 @@
-//! `compare`: runs the case files in `tests/suites/compare` against a real etcd and another server, and
-//! reports every difference that a client can see.
+//! `compare`: runs the case files in `tests/suites/compare` against a real etcd and another server,
+//! and reports every difference that a client can see.
 //!
 //! ```text
 //!   cargo run -r -p tests -- compare --ours target/server/ringbolt
