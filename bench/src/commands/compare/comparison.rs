@@ -22,8 +22,10 @@ use crate::server::{Profile, Server};
 use crate::workloads::Workload;
 
 /// The workload of a command line that names none. Its store is small, so that a slow disk fills
-/// it quickly, and its 290 writes a second are enough for a p99.
-const DEFAULT_WORKLOAD: &str = "kube --nodes 2000 --pods 500 --events 500 --duration 4s";
+/// it quickly, and its 290 writes a second are enough for a p99. Kubernetes compacts only every
+/// five minutes, so a compaction in so short a run would weigh too much.
+const DEFAULT_WORKLOAD: &str =
+    "kube --nodes 2000 --pods 500 --events 500 --duration 3s --compaction-interval 0";
 /// The default workload if a server is already running, and so may have other clients. A run writes
 /// under 1 MB.
 const LIGHT_WORKLOAD: &str = "put --rate 500 --duration 5s --key-space-size 1000 --val-size 256";
