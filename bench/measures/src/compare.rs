@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 
 use ringbolt_bench::{
-    Contest, Figure, Fsync, Product, Profile, Rounds, Run, Turn, catch_interrupts, start_cluster,
-    sync_file_system,
+    Contest, Fsync, Product, Profile, Rounds, Run, Turn, catch_interrupts, interrupted,
+    start_cluster, sync_file_system,
 };
 
 use crate::interrupt::killing_servers_on_interrupt;
@@ -94,7 +94,10 @@ fn take(
     let version = cluster.members[leader.index].version();
     let stalls = &rounds.stalls;
     let mut subject = Subject { options, stalls, directory, device_at_start, cluster, leader };
-    let figures: Vec<Figure> =
-        (measure.take)(&mut subject).map_err(|error| subject.cluster.explain(&error))?;
+    let figures = (measure.take)(&mut subject).map_err(|error| match interrupted() {
+        // The servers were killed, so their logs would explain nothing.
+        true => io::Error::other("interrupted"),
+        false => subject.cluster.explain(&error),
+    })?;
     Ok(Run { version, figures, ..Run::default() })
 }
