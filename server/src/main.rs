@@ -9,6 +9,7 @@ use ringbolt_server::cli::{check, convert, early_exit, manual, recover, snapshot
 use ringbolt_server::config::limits::CONFIG_FILE_BYTES_MAX;
 use ringbolt_server::config::log_format::LogFormat;
 use ringbolt_server::config::{self, Input, Outcome, Personality, secret};
+use ringbolt_server::disk::data_dir::migration;
 use ringbolt_server::{dev, log, start};
 
 /// Shards allocate millions of small values. mimalloc serves them from lock-free per-thread lists.
@@ -56,6 +57,7 @@ fn run() -> ExitCode {
         environment: &environment,
         read_file: &read_file,
         default_host: &process::default_host,
+        translate_path: migration::paths::configured,
     };
     // Invoked as `etcd`, there are no subcommands: etcd rejects them as positional arguments.
     let is_etcd = arguments.first().is_some_and(|name| name.rsplit('/').next() == Some("etcd"));

@@ -26,6 +26,7 @@ fn discover(harness: &Harness, name: &str, host: &str, more: &[&str]) -> Result<
         environment: &[],
         read_file: &|_| Err("no such file or directory".to_owned()),
         default_host: &|| None,
+        translate_path: |_, path| path.into(),
     }) else {
         panic!("invalid flags: {arguments:?}");
     };

@@ -94,7 +94,7 @@ impl RestoreTarget {
         let default = || PathBuf::from(format!("{}.ringbolt", self.name));
         let data_dir = self.data_dir.clone().unwrap_or_else(default);
         let directory = keyspace::directory(&data_dir, DEFAULT_NAME);
-        let root = self.wal_dir.as_ref().map(|root| keyspace::configured_path(&data_dir, root));
+        let root = self.wal_dir.as_ref().map(|it| migration::paths::configured(&data_dir, it));
         let wal = root.as_ref().map(|root| root.join(DEFAULT_NAME));
         let wal = wal.filter(|wal| resolve_path(wal) != resolve_path(&directory));
         // A killed restore may have left these files, so they are allowed here. `Staging` and

@@ -1,6 +1,5 @@
 //! Converts validated [`Settings`] into a typed [`Config`].
 
-use std::net::Ipv4Addr;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
@@ -13,8 +12,8 @@ use super::security::SecurityConfig;
 use super::url::{BindAddress, Scheme, Url, client_listeners};
 use super::value::{Settings, Source};
 use super::{
-    ClusterConfig, Config, Discovery, DiscoveryService, KeepaliveConfig, LimitsConfig, LogConfig,
-    Personality, SocketConfig, limits, table, unix_allow,
+    ClusterConfig, Config, Discovery, DiscoveryService, Input, KeepaliveConfig, LimitsConfig,
+    LogConfig, Personality, SocketConfig, limits, table, unix_allow,
 };
 
 /// The member name used when `--name` is empty.
@@ -31,11 +30,11 @@ impl Config {
     pub(super) fn build(
         s: &Settings,
         personality: Personality,
-        default_host: &dyn Fn() -> Option<Ipv4Addr>,
+        input: &Input<'_>,
     ) -> Result<Config, String> {
         let data_dir = data_dir(s, personality);
         let time = |flag: &str| s.duration(flag).to_std();
-        let keyspaces = keyspaces(s, &data_dir, personality, default_host)?;
+        let keyspaces = keyspaces(s, &data_dir, personality, input)?;
         let names = Vec::from_iter(keyspaces.iter().map(|keyspace| keyspace.name.clone()));
         Ok(Config {
             personality,
@@ -44,7 +43,7 @@ impl Config {
             prefix_limits: super::prefix_limit::parse(&s.list("limit"), &names)?,
             file: None,
             trace: None,
-            wal_dir: s.path("wal-dir").map(|wal| keyspace::configured_path(&data_dir, &wal)),
+            wal_dir: s.path("wal-dir").map(|wal| (input.translate_path)(&data_dir, &wal)),
             data_dir,
             data_dir_is_default: s.text("data-dir").is_empty(),
             listen_peer_urls: s.urls("listen-peer-urls"),
@@ -228,7 +227,7 @@ fn keyspaces(
     settings: &Settings,
     data_dir: &Path,
     personality: Personality,
-    default_host: &dyn Fn() -> Option<Ipv4Addr>,
+    input: &Input<'_>,
 ) -> Result<Vec<Keyspace>, String> {
     let mut listen_client_urls = settings.urls("listen-client-urls");
     let is_default = settings.source("listen-client-urls") == Source::Default;
@@ -257,7 +256,7 @@ fn keyspaces(
         },
     }];
     for text in settings.list("keyspace") {
-        let keyspace = keyspace::parse(&text, data_dir, &all[0], default_host)?;
+        let keyspace = keyspace::parse(&text, data_dir, &all[0], input)?;
         check_conflicts(&keyspace, &all)?;
         check_ports(&keyspace, settings)?;
         all.push(keyspace);

@@ -10,7 +10,7 @@ use super::limits::KEYSPACE_NAME_CHARS_MAX;
 use super::number::parse_int;
 use super::retention::{self, AutoCompaction};
 use super::url::{BindAddress, Url};
-use super::{resolve_path, size};
+use super::{Input, size};
 
 /// The name of the keyspace that is configured by etcd's flags.
 pub const DEFAULT_NAME: &str = "default";
@@ -82,41 +82,6 @@ pub fn directory(data_dir: &Path, name: &str) -> PathBuf {
     data_dir.join(MEMBER).join(KEYSPACES).join(name)
 }
 
-/// Up to version 5 of the data directory's layout, `keyspaces/` was directly in the data directory;
-/// since version 6 it is in `member/`. If `path` leads through a folder `keyspaces`, returns that
-/// folder's parent, and the path with `member/` inserted.
-fn in_member(path: &Path) -> Option<(&Path, PathBuf)> {
-    let folder = path.ancestors().find(|ancestor| ancestor.ends_with(KEYSPACES))?;
-    let (data_dir, rest) = (folder.parent()?, path.strip_prefix(folder).ok()?);
-    let mut moved = data_dir.join(MEMBER).join(KEYSPACES);
-    moved.extend(rest);
-    Some((data_dir, moved))
-}
-
-/// Translates a path into the old `keyspaces/` folder to its new place in `member/`, if the folder
-/// has moved. Any other path is returned as it is.
-#[must_use]
-pub fn current_path(path: &Path) -> PathBuf {
-    let has_moved = |data_dir: &Path| data_dir.join(MEMBER).is_dir();
-    match in_member(path) {
-        Some((data_dir, moved)) if !data_dir.join(KEYSPACES).exists() && has_moved(data_dir) => {
-            moved
-        }
-        _ => path.to_owned(),
-    }
-}
-
-/// As `current_path`, for a path in the settings of the server on `data_dir`. A path into that
-/// directory is always translated, because the start is going to move the folder.
-#[must_use]
-pub fn configured_path(data_dir: &Path, path: &Path) -> PathBuf {
-    let is_own = |found: &Path| resolve_path(&found.join(".")) == resolve_path(data_dir);
-    match in_member(path) {
-        Some((found, moved)) if is_own(found) => moved,
-        _ => current_path(path),
-    }
-}
-
 /// Interprets a quota as etcd does: 0 means 2 GiB, and a negative value means no quota.
 #[must_use]
 pub fn quota(bytes: i64) -> Option<u64> {
@@ -125,8 +90,8 @@ pub fn quota(bytes: i64) -> Option<u64> {
 }
 
 /// Parses one `--keyspace` value. `fsync`, the quota and the compaction are inherited from
-/// `default` if omitted. The advertised URLs default to the listen URLs, with `default_host` in
-/// place of a wildcard address.
+/// `default` if omitted. The advertised URLs default to the listen URLs, with the default host
+/// in place of a wildcard address.
 ///
 /// # Errors
 /// A message that names the invalid part.
@@ -134,7 +99,7 @@ pub fn parse(
     text: &str,
     data_dir: &Path,
     default: &Keyspace,
-    default_host: &dyn Fn() -> Option<Ipv4Addr>,
+    input: &Input<'_>,
 ) -> Result<Keyspace, String> {
     let mut parts = text.split(',').map(str::trim);
     let name = parts.next().unwrap_or_default();
@@ -166,8 +131,8 @@ pub fn parse(
         given.push(key);
         set(&mut keyspace, key, value).map_err(error)?;
     }
-    keyspace.directory = configured_path(data_dir, &keyspace.directory);
-    keyspace.wal_dir = keyspace.wal_dir.map(|wal| configured_path(data_dir, &wal));
+    keyspace.directory = (input.translate_path)(data_dir, &keyspace.directory);
+    keyspace.wal_dir = keyspace.wal_dir.map(|wal| (input.translate_path)(data_dir, &wal));
     if keyspace.listen_client_urls.is_empty() {
         return Err(error("listen-client-urls is required".to_owned()));
     }
@@ -177,7 +142,7 @@ pub fn parse(
     if keyspace.advertise_client_urls.is_empty() {
         let listens = keyspace.listen_client_urls.iter();
         keyspace.advertise_client_urls =
-            listens.map(|url| advertised_url(url, default_host)).collect();
+            listens.map(|url| advertised_url(url, input.default_host)).collect();
     }
     Ok(keyspace)
 }

@@ -101,6 +101,8 @@ pub struct Input<'a> {
     pub read_file: &'a dyn Fn(&Path) -> Result<String, String>,
     /// Returns this machine's address on the default route.
     pub default_host: &'a dyn Fn() -> Option<Ipv4Addr>,
+    /// Given the data directory and a configured path, returns that path in the current layout.
+    pub translate_path: fn(&Path, &Path) -> PathBuf,
 }
 
 /// The result of [`load`].
@@ -377,7 +379,7 @@ fn load_noting_format(input: &Input<'_>, log_format: &mut Option<LogFormat>) -> 
     }
     advertise_default_host(&mut settings, input, &mut notices);
     let checked = validate::verify(&settings, &mut notices)
-        .and_then(|()| Ok(Config::build(&settings, personality, input.default_host)?));
+        .and_then(|()| Ok(Config::build(&settings, personality, input)?));
     match checked {
         Ok(mut config) => {
             config.trace = TraceConfig::build(&settings, input.environment, &mut notices);

@@ -23,6 +23,7 @@ pub(super) fn load_with(
         environment: &environment,
         read_file: &read_file,
         default_host: &|| Some(Ipv4Addr::new(192, 0, 2, 7)),
+        translate_path: |_, path| path.into(),
     })
 }
 

@@ -17,6 +17,7 @@ use crate::cli::dev::Options;
 use crate::cli::early_exit;
 use crate::config::log_format::LogFormat;
 use crate::config::{self, Config, Input, Outcome, secret};
+use crate::disk::data_dir::migration;
 use crate::start::summary::Serving;
 use crate::{log, start};
 
@@ -90,6 +91,7 @@ fn serve(options: &Options, directories: &Directories, supervisor: &UnixStream) 
         environment: &Vec::from_iter(environment),
         read_file: &|_| Err("ringbolt dev reads no configuration file".to_owned()),
         default_host: &|| None,
+        translate_path: migration::paths::configured,
     };
     let (mut config, notices) = match config::load(&input) {
         Outcome::Run(config, notices) => (*config, notices),

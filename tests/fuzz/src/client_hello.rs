@@ -49,6 +49,7 @@ static LISTENER: LazyLock<Arc<Tls>> = LazyLock::new(|| {
         environment: &[],
         read_file: &|_| Ok(String::new()),
         default_host: &|| None,
+        translate_path: |_, path| path.into(),
     };
     let Outcome::Run(config, _) = load(&input) else { panic!("{arguments:?} are valid") };
     let tls = Tls::load(&config, &Reloader::new());

@@ -34,6 +34,7 @@ pub fn run(input: &[u8]) {
         environment: &environment,
         read_file: &read_file,
         default_host: &|| Some(Ipv4Addr::new(192, 0, 2, 7)),
+        translate_path: |_, path| path.into(),
     };
     let outcome = load(&input);
     if is_twice {

@@ -171,6 +171,7 @@ fn metrics(io: &Io) -> Rc<Metrics> {
         environment: &[],
         read_file: &|_| Err(String::new()),
         default_host: &|| None,
+        translate_path: |_, path| path.into(),
     };
     let Outcome::Run(config, _) = load(&input) else { panic!("the defaults are valid") };
     let tls = Tls::load(&config, &Reloader::new()).expect("no file is configured");

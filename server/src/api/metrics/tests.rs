@@ -99,6 +99,7 @@ fn config(arguments: &[&str]) -> Config {
         environment: &[],
         read_file: &read_file,
         default_host: &|| None,
+        translate_path: |_, path| path.into(),
     };
     match load(&input) {
         Outcome::Run(config, _) => *config,

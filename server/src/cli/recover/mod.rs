@@ -24,11 +24,10 @@ use ringbolt_engine::{checkpoint, replica};
 use ringbolt_io::{Io, is_media_error};
 
 use super::progress;
-use crate::config::keyspace::current_path;
 use crate::config::secret::hide_in_urls;
 use crate::disk::data_dir::offline::{self, Located};
 use crate::disk::data_dir::verdict::{Action, Command};
-use crate::disk::data_dir::{owner, wal_dir};
+use crate::disk::data_dir::{migration, owner, wal_dir};
 use crate::process::fatal::recover_command;
 
 const MOUNT: &str = "If the WAL's disk is not mounted, mount it, and no repair is needed";
@@ -83,7 +82,7 @@ fn parse(arguments: &[String]) -> Result<Options, String> {
             ("accept-loss", "") => accepted = true,
             ("dry-run", "") => is_dry_run = true,
             ("directory", path) if !path.is_empty() => {
-                directory = Some(current_path(path.as_ref()))
+                directory = Some(migration::paths::current(path.as_ref()))
             }
             ("wal-directory", path) if !path.is_empty() => wal = Some(path.into()),
             ("fsync", "safe") => mode = Mode::Safe,

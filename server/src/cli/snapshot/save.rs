@@ -18,7 +18,7 @@ use ringbolt_io::{Io, error_text, process};
 use super::{EXIT_BAD_ARGUMENTS, Failure, warn};
 use crate::cli::progress;
 use crate::cli::recover::report;
-use crate::config::keyspace::{DEFAULT_NAME, current_path};
+use crate::config::keyspace::DEFAULT_NAME;
 use crate::config::resolve_path;
 use crate::disk::convert::new_writes;
 use crate::disk::data_dir::migration;
@@ -65,7 +65,7 @@ pub(super) fn run(options: &Options) -> Result<String, Failure> {
     }
     let directory = match options.keyspace.components().count() {
         1 => migration::locate(&options.data_dir).keyspaces.join(&options.keyspace),
-        _ => current_path(&options.keyspace),
+        _ => migration::paths::current(&options.keyspace),
     };
     let Located { paths, pair, .. } =
         offline::locate(&options.data_dir, &directory, options.wal_dir.as_deref(), Command::Save)?;

@@ -17,8 +17,13 @@ fn load_with_stores(text: &str, stores: &[&str]) -> Outcome {
         _ => Err("no such file or directory".to_owned()),
     };
     let arguments = ["etcd".to_owned(), "--config-file=f".to_owned()];
-    let default_host = &|| None;
-    load(&Input { arguments: &arguments, environment: &[], read_file: &read_file, default_host })
+    load(&Input {
+        arguments: &arguments,
+        environment: &[],
+        read_file: &read_file,
+        default_host: &|| None,
+        translate_path: |_, path| path.into(),
+    })
 }
 
 fn config(text: &str) -> Config {

@@ -26,7 +26,7 @@ use ringbolt_io::process;
 use serde_json::{Value, json};
 
 use super::limits::RECORD_BYTES_MAX;
-use crate::config::keyspace::current_path;
+use super::migration;
 use crate::config::resolve_path;
 use crate::process::fatal::io_error_text;
 
@@ -68,7 +68,7 @@ impl Record {
         Some(Record {
             id: u64::from_str_radix(value["id"].as_str()?, 16).ok()?,
             generation: value["generation"].as_u64()?,
-            path: current_path(value["path"].as_str()?.as_ref()),
+            path: migration::paths::current(value["path"].as_str()?.as_ref()),
             is_confirmed: value["confirmed"] == true,
         })
     }

@@ -17,6 +17,7 @@ fn policy(flags: &[&str]) -> Policy {
         environment: &[],
         read_file: &|_| Err("no file".into()),
         default_host: &|| None,
+        translate_path: |_, path| path.into(),
     };
     let Outcome::Run(config, _) = config::load(&input) else { panic!("{flags:?} are refused") };
     Policy::of(&config)

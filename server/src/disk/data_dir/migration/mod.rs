@@ -32,7 +32,7 @@
 //! - `checks` tells whether an old store is the one to serve, and whether it can move.
 //! - `leftovers` removes what an interrupted command of layout 5 has left.
 //! - `notice` knows the plain file `member` of a conversion to layout 5.
-//! - `paths` has the paths of a store that has yet to move.
+//! - `paths` translates between the old and the new paths of the keyspaces.
 //!
 //! `server/tests/member_folder.rs` tests each state, and `server/tests/power_cut/fixtures.rs`
 //! kills real starts.

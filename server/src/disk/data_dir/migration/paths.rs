@@ -1,13 +1,10 @@
-//! The paths that a store of layouts 1 to 5 has until it moves into `member/`.
-//!
-//! `config::keyspace::current_path` translates old paths in flags and in the records of WAL
-//! directories. It cannot be here, because `config` is a lower layer, and needs the translated
-//! paths to check that no two keyspaces share a directory.
+//! Translates between the paths of layouts 1 to 5, where `keyspaces/` is directly in the data
+//! directory, and those in `member/`. Flags and the records of WAL directories may hold either.
 
 use std::path::{Path, PathBuf};
 
 use super::{has_moved_in, leftovers, locate};
-use crate::config::Config;
+use crate::config::{Config, resolve_path};
 use crate::disk::data_dir::marker::MARKER;
 use crate::disk::data_dir::{KEYSPACES, MEMBER};
 
@@ -22,6 +19,30 @@ pub fn old_keyspaces(data_dir: &Path) -> PathBuf {
 #[must_use]
 pub fn old_marker(data_dir: &Path) -> Option<PathBuf> {
     (!leftovers::exist(data_dir)).then(|| data_dir.join(MARKER))
+}
+
+/// Translates a path into the old `keyspaces/` folder to its new place in `member/`, if the folder
+/// has moved. Any other path is returned as it is.
+#[must_use]
+pub fn current(path: &Path) -> PathBuf {
+    let has_moved = |data_dir: &Path| data_dir.join(MEMBER).is_dir();
+    match in_member(path) {
+        Some((data_dir, moved)) if !data_dir.join(KEYSPACES).exists() && has_moved(data_dir) => {
+            moved
+        }
+        _ => path.to_owned(),
+    }
+}
+
+/// As `current`, for a path in the settings of the server on `data_dir`. A path into that
+/// directory is always translated, because the start is going to move the folder.
+#[must_use]
+pub fn configured(data_dir: &Path, path: &Path) -> PathBuf {
+    let is_own = |found: &Path| resolve_path(&found.join(".")) == resolve_path(data_dir);
+    match in_member(path) {
+        Some((found, moved)) if is_own(found) => moved,
+        _ => current(path),
+    }
 }
 
 /// `config` with the paths that its keyspaces have until the migration.
@@ -40,4 +61,14 @@ pub fn config_before(config: &Config) -> Config {
         }
     }
     before
+}
+
+/// If `path` leads through a folder `keyspaces`, returns that folder's parent, and the path with
+/// `member/` inserted.
+fn in_member(path: &Path) -> Option<(&Path, PathBuf)> {
+    let folder = path.ancestors().find(|ancestor| ancestor.ends_with(KEYSPACES))?;
+    let (data_dir, rest) = (folder.parent()?, path.strip_prefix(folder).ok()?);
+    let mut moved = data_dir.join(MEMBER).join(KEYSPACES);
+    moved.extend(rest);
+    Some((data_dir, moved))
 }
