@@ -2,8 +2,7 @@
 //!
 //! ```text
 //!   size  field
-//!   4     format version, u32: 5 with other keyspaces, 4 with a history id; else 3, or 2 without
-//!         users and roles. 6 is 3 for a mixed cluster
+//!   4     format version, u32: 5 with a history id, or else 3. 6 is 3 for a mixed cluster
 //!   8     applied Raft index, u64
 //!   8     term of that entry, u64
 //!   8     rolling hash, u64
@@ -47,10 +46,9 @@ const VERSION_MIXED: u32 = 6;
 const VERSION_WITH_KEYSPACES: u32 = 5;
 /// The version without a table of other keyspaces.
 const VERSION_WITHOUT_KEYSPACES: u32 = 4;
-/// The version without a history id, which a cluster gets only once all members can read it.
+/// The version without a history id, which a new or a mixed state does not have yet.
 const VERSION_WITHOUT_HISTORY: u32 = 3;
-/// The version without users and roles. During a rolling upgrade there are none, and members that
-/// know only this version must be able to install a snapshot.
+/// The version without users and roles.
 const VERSION_WITHOUT_AUTH: u32 = 2;
 
 /// The metadata at one index. Its leases are not encoded yet.
@@ -92,12 +90,7 @@ impl State {
     #[must_use]
     pub fn metadata(&self) -> Metadata {
         let mut out = BytesMut::new();
-        let version = match self.history {
-            Some(_) if self.keyspaces.is_empty() => VERSION_WITHOUT_KEYSPACES,
-            Some(_) => VERSION_WITH_KEYSPACES,
-            None if self.auth.is_unused() && !self.is_mixed => VERSION_WITHOUT_AUTH,
-            None => VERSION_WITHOUT_HISTORY,
-        };
+        let version = self.history.map_or(VERSION_WITHOUT_HISTORY, |_| VERSION_WITH_KEYSPACES);
         out.put_u32_le(if self.is_mixed { VERSION_MIXED } else { version });
         out.put_u64_le(self.applied.0);
         out.put_u64_le(self.applied_term.0);
@@ -114,15 +107,11 @@ impl State {
         out.put_u64_le(self.members.version);
         out.put_u32_le(self.format_level);
         put_text(&mut out, self.downgrade_target.as_deref().unwrap_or(""));
-        if version > VERSION_WITHOUT_AUTH {
-            self.auth.encode(&mut out);
-        }
+        self.auth.encode(&mut out);
         if let Some(history) = self.history {
             history.encode(&mut out);
             out.put_i64_le(self.fenced.0);
             self.stamps.encode(&mut out);
-        }
-        if version > VERSION_WITHOUT_KEYSPACES {
             self.keyspaces.encode(&mut out);
         }
         self.mvcc.bump().inspect(|bump| out.put_i64_le(bump.0));

@@ -73,23 +73,27 @@ fn state_round_trips() {
 fn metadata_matches_golden_bytes() {
     let bytes = store().state.export_metadata();
     let hex = |bytes: &[u8]| -> String { bytes.iter().map(|byte| format!("{byte:02x}")).collect() };
-    assert_eq!(hex(&bytes[..20]), "0200000008000000000000000100000000000000");
+    assert_eq!(hex(&bytes[..20]), "0300000008000000000000000100000000000000");
     let expected = "05000000 332e372e30 \
         02000000 fdffffffffffffff 0500000000000000 0700000000000000 6400000000000000 \
         01000000 01000000 0500000000000000 \
         01000000 0500000000000000 0600000000000000 03000000 6f6e65 01000000 01000000 70 \
         01000000 01000000 63 00 \
-        00000000 0000000000000000 01000000 00000000";
+        00000000 0000000000000000 01000000 00000000 \
+        00 0100000000000000 00000000 00000000";
     assert_eq!(hex(&bytes[28..]), expected.replace(' ', ""));
 }
 
-/// Format 1 ends after the member list.
+/// Format 1 ends after the member list, and format 2 before the users and roles.
 #[test]
-fn format_1_is_read() {
-    let store = store();
+fn formats_1_and_2_are_read() {
+    let (store, mut auth) = (store(), BytesMut::new());
     let current = store.state.export_metadata();
-    let old = [&[1], &current[1..current.len() - 16]].concat();
-    assert_eq!(import(&store, &old).map(|state| state.export_metadata()), Ok(current));
+    store.state.auth.encode(&mut auth);
+    for (version, missing) in [(1, auth.len() + 16), (2, auth.len())] {
+        let old = [&[version], &current[1..current.len() - missing]].concat();
+        assert_eq!(import(&store, &old).map(|state| state.export_metadata()), Ok(current.clone()));
+    }
 }
 
 /// Metadata that is truncated, has a trailing byte or has an unknown version is rejected.
