@@ -8,7 +8,7 @@
 //!
 //! ```text
 //!  0  4  magic "RBMB"
-//!  4  4  format version: 3 if the member has ever been in a mixed cluster, or else 2
+//!  4  4  format version: 3
 //!  8  4  crc32 of all other bytes
 //! 12  1  phase, see `Phase::code`
 //! 13 32  u64 cluster id, member id, term, largest entry size
@@ -53,7 +53,6 @@ use crate::wal::Identity;
 pub const MEMBER_FILE: &str = "members";
 const MAGIC: &[u8; 4] = b"RBMB";
 const FORMAT_VERSION: u32 = 3;
-const VERSION_NEVER_MIXED: u32 = 2;
 
 /// What the next start has to do.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -135,8 +134,7 @@ impl MemberFile {
 
     fn encode(&self) -> BytesMut {
         let mut out = BytesMut::from(&MAGIC[..]);
-        let was_mixed = self.mixed != MixedRecord::default();
-        out.put_u32_le(if was_mixed { FORMAT_VERSION } else { VERSION_NEVER_MIXED });
+        out.put_u32_le(FORMAT_VERSION);
         out.put_u32_le(0);
         out.put_u8(self.phase.code());
         let Identity { cluster_id, member_id } = self.identity;
@@ -148,11 +146,9 @@ impl MemberFile {
         History::encode_optional(self.history, &mut out);
         self.reached.mark.encode(&mut out);
         out.put_i64_le(self.reached.fenced.0);
-        if was_mixed {
-            let MixedRecord { is_on, has_met_etcd, has_differed, max_learners } = self.mixed;
-            out.put_slice(&[is_on, has_met_etcd, has_differed].map(u8::from));
-            out.put_u32_le(max_learners);
-        }
+        let MixedRecord { is_on, has_met_etcd, has_differed, max_learners } = self.mixed;
+        out.put_slice(&[is_on, has_met_etcd, has_differed].map(u8::from));
+        out.put_u32_le(max_learners);
         if let Phase::SettingAside(Replacement { is_held_by_peers, bytes, history }) = self.phase {
             out.put_u8(is_held_by_peers.into());
             out.put_u64_le(bytes);
@@ -185,7 +181,7 @@ impl MemberFile {
         if version > 1 {
             (file.origin, file.history) = (Origin::decode(from)?, History::decode_optional(from)?);
             file.reached = Reached { mark: Mark::decode(from)?, fenced: Revision(from.i64()?) };
-            if version > VERSION_NEVER_MIXED {
+            if version > 2 {
                 let (is_on, has_met_etcd, has_differed) =
                     (from.bool()?, from.bool()?, from.bool()?);
                 let max_learners = from.u32()?;
@@ -351,7 +347,7 @@ mod tests {
     #[test]
     fn the_deletion_of_format_1_keeps_the_files() {
         let mut bytes = example().encode();
-        bytes.truncate(bytes.len() - (9 + 1 + 24 + 8));
+        bytes.truncate(bytes.len() - (9 + 1 + 24 + 8 + 7));
         (bytes[4], bytes[12]) = (1, 3);
         let checksum = header_checksum(&bytes);
         bytes[8..12].copy_from_slice(&checksum.to_le_bytes());
