@@ -39,6 +39,15 @@ pub fn replace(id: impl Display) -> String {
     )
 }
 
+/// For a peer whose release is too old to share a cluster with this one. The text must not begin
+/// with `cluster ID mismatch`: that peer would log etcd's line, on which scripts replace a member.
+pub(crate) fn outdated(id: MemberId) -> String {
+    format!(
+        "member {id} runs a release before 0.5.0; upgrade every member to 0.5.0 first, or stop all \
+         members and upgrade them together"
+    )
+}
+
 /// For a member that does not answer at its recorded peer URL.
 pub(crate) fn not_at_url(id: MemberId) -> String {
     format!(

@@ -114,10 +114,10 @@ pub struct Message {
     pub context: Bytes,
     /// The entries of an append. They share their payloads with the log.
     pub entries: Vec<Entry>,
-    /// The sender's durable index, for the shortcuts that save a round trip (CN10). etcd and
-    /// releases up to 0.3.0 neither send nor read it. In an `Append` or a `Commit`, it lets the
-    /// follower commit up to that index by itself. In a `ReadIndexResponse` it is a provisional
-    /// read index, which takes the place of `index` and may not be committed yet.
+    /// The sender's durable index, for the shortcuts that save a round trip (CN10). etcd neither
+    /// sends nor reads it. In an `Append` or a `Commit`, it lets the follower commit up to that
+    /// index by itself. In a `ReadIndexResponse` it is a provisional read index, which takes the
+    /// place of `index` and may not be committed yet.
     pub durable: Option<Durable>,
 }
 

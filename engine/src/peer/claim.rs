@@ -23,8 +23,7 @@ use crate::state::history::Mark;
 use crate::state::{History, Origin};
 use crate::types::{HistoryId, Revision};
 
-/// What a member tells its peers about its history and its log. The default value stands for a peer
-/// whose release has no history ids.
+/// What a member tells its peers about its history and its log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Claim {
     pub(crate) origin: Origin,

@@ -9,8 +9,10 @@
 //!
 //! A payload is a u32 length and its bytes. The protocol version is in the greeting line. Within a
 //! version, a reader ignores frames of an unknown type, and any bytes after the fields that it
-//! knows. A later release can therefore add both. The claim (`claim.rs`), the link id and the mixed
-//! mode were added in this way.
+//! knows. A later release can therefore add both.
+//!
+//! The hello for a link ends with the byte 1. Releases before 0.5.0 end it earlier, and are
+//! recognized by that.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringbolt_consensus::{Durable, Entry, EntryKind, Message, MessageKind, Report};
@@ -122,18 +124,15 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
             to.words(1, &[cluster_id.0, member_id.0, hello.to.0, hello.run, hello.members_version]);
             let mode = code(&MODES, &hello.mode);
             to.out.put_slice(&[mode, hello.is_blank.into(), hello.is_snapshot.into()]);
-            if let Some(claim) = &hello.claim {
-                claim.encode(&mut to.out);
-                put_text(&mut to.out, &hello.to_name);
-                if let Some(id) = hello.link_id {
-                    to.out.put_u64_le(id);
-                    hello.peer_urls.as_ref().inspect(|urls| put_texts(&mut to.out, urls));
-                    hello.advertised.as_ref().inspect(|urls| put_texts(&mut to.out, urls));
-                    to.out.extend(hello.mixes_modes.then_some(1u8));
-                }
+            hello.claim.encode(&mut to.out);
+            put_text(&mut to.out, &hello.to_name);
+            if !hello.is_snapshot {
+                to.out.put_u64_le(hello.link_id);
+                put_texts(&mut to.out, &hello.peer_urls);
+                put_texts(&mut to.out, &hello.advertised);
+                to.out.extend((!hello.is_outdated).then_some(1u8));
             }
         }
-        // A 0 asks for `Info::run`. Release 0.3.0 sends a random number here, which does not.
         Frame::Query(wants_run) => to.words(2, wants_run.then_some(0).as_slice()),
         Frame::Attach(link_id) => to.words(16, &[*link_id]),
         Frame::Ping => to.words(17, &[]),
@@ -145,8 +144,7 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
         }
         Frame::Raft(message) => put_message(to, message),
         Frame::Status(status) => put_status(to, status),
-        Frame::Echo(sent_ns, None) => to.words(7, &[*sent_ns]),
-        Frame::Echo(sent_ns, Some(clock)) => to.words(7, &[*sent_ns, clock.0]),
+        Frame::Echo(sent_ns, clock) => to.words(7, &[*sent_ns, clock.0]),
         Frame::Members(members) => {
             to.words(8, &[]);
             put_list(&mut to.out, members);
@@ -209,7 +207,7 @@ fn put_info(to: &mut Encoder, info: &Info) {
     to.words(if info.run.is_some() { 18 } else { 3 }, &[info.run.as_slice(), &words].concat());
     to.out.put_u8(u8::from(*is_intact));
     put_list(&mut to.out, members);
-    claim.inspect(|claim| claim.encode(&mut to.out));
+    claim.encode(&mut to.out);
     to.out.extend(has_met_etcd.map(u8::from).or(info.in_doubt.and(Some(2))));
     info.in_doubt.inspect(|index| to.out.put_u64_le(*index));
 }
@@ -223,29 +221,27 @@ fn put_status(to: &mut Encoder, status: &Status) {
     to.words(is_recovering.into(), &words);
     to.out.put_u32_le(status.format_level);
     put_text(&mut to.out, &status.version);
-    if let Some(claim) = &status.claim {
-        claim.encode(&mut to.out);
-        to.out.put_u8(lacks_members.into());
-        to.out.put_u32_le(u32::try_from(status.disk.stall.as_millis()).unwrap_or(u32::MAX));
-        to.out.put_u8(status.disk.is_hung.into());
-        to.out.put_u8(status.disk.room as u8);
-        to.out.put_u64_le(status.disk.snapshot_bytes_max);
-        let is_short = status.has_met_etcd.is_some() && status.is_short_of_memory;
-        let additions = [
-            status.has_met_etcd.map_or(2, u8::from),
-            is_short.into(),
-            status.is_list_unsaved.into(),
-            code(&PHASES, &status.disk.checkpoint),
-        ];
-        if !status.write_time.is_zero() {
-            to.out.put_slice(&additions);
-            return to.out.put_u32_le(status.write_time.as_micros().try_into().unwrap_or(u32::MAX));
-        }
-        // Leave out the trailing additions whose value equals what a reader assumes in their
-        // absence.
-        let last = additions.iter().zip([2, 0, 0, 0]).rposition(|(byte, absent)| *byte != absent);
-        to.out.put_slice(&additions[..last.map_or(0, |last| last + 1)]);
+    status.claim.encode(&mut to.out);
+    to.out.put_u8(lacks_members.into());
+    to.out.put_u32_le(u32::try_from(status.disk.stall.as_millis()).unwrap_or(u32::MAX));
+    to.out.put_u8(status.disk.is_hung.into());
+    to.out.put_u8(status.disk.room as u8);
+    to.out.put_u64_le(status.disk.snapshot_bytes_max);
+    let is_short = status.has_met_etcd.is_some() && status.is_short_of_memory;
+    let additions = [
+        status.has_met_etcd.map_or(2, u8::from),
+        is_short.into(),
+        status.is_list_unsaved.into(),
+        code(&PHASES, &status.disk.checkpoint),
+    ];
+    if !status.write_time.is_zero() {
+        to.out.put_slice(&additions);
+        return to.out.put_u32_le(status.write_time.as_micros().try_into().unwrap_or(u32::MAX));
     }
+    // Leave out the trailing additions whose value equals what a reader assumes in their
+    // absence.
+    let last = additions.iter().zip([2, 0, 0, 0]).rposition(|(byte, absent)| *byte != absent);
+    to.out.put_slice(&additions[..last.map_or(0, |last| last + 1)]);
 }
 
 /// Decodes a frame's body, and copies its payloads so that none pins the receive buffer. Returns
@@ -254,6 +250,8 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
     let from = &mut Reader::new(body);
     Ok(Some(match from.u8()? {
         1 => Frame::Hello(take_hello(from)?),
+        // Only a 0 asks for `Info::run`. Release 0.3.0 sends a random number, and would take a
+        // member that answers with the type 18 for stopped.
         2 => Frame::Query(take_addition(from, Reader::u64)? == Some(0)),
         16 => Frame::Attach(from.u64()?),
         17 => Frame::Ping,
@@ -263,15 +261,16 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
             entry_bytes_max: from.u64()?,
             is_intact: from.u8()? != 0,
             members: take_valid_list(from)?,
-            claim: take_claim(from)?,
+            claim: take_claim(from)?.unwrap_or_default(),
             has_met_etcd: take_has_met_etcd(from)?,
             in_doubt: take_addition(from, Reader::u64)?,
             is_proxied: false,
+            is_outdated: kind == 3,
         }),
         4 => Frame::Refusal(take_code(from, &REFUSALS)?, from.text()?, take_claim(from)?),
         5 => Frame::Raft(take_message(from)?),
         6 => Frame::Status(take_status(from)?),
-        7 => Frame::Echo(from.u64()?, take_addition(from, Reader::u64)?.map(WallTime)),
+        7 => Frame::Echo(from.u64()?, WallTime(from.u64()?)),
         8 => Frame::Members(take_valid_list(from)?),
         9 => {
             let (term, count) = (from.u64()?, from.count(12)?);
@@ -312,19 +311,23 @@ fn take_hello(from: &mut Reader<'_>) -> Result<Hello, String> {
         mode: take_code(from, &MODES)?,
         is_blank: from.u8()? != 0,
         is_snapshot: from.u8()? != 0,
-        claim: take_claim(from)?,
+        claim: Claim::default(),
         to_name: String::new(),
-        link_id: None,
-        peer_urls: None,
-        advertised: None,
-        mixes_modes: false,
+        link_id: 0,
+        peer_urls: Vec::new(),
+        advertised: Vec::new(),
+        is_outdated: false,
     };
-    if hello.claim.is_some() {
-        hello.to_name = from.text()?;
-        hello.link_id = take_addition(from, Reader::u64)?;
-        hello.peer_urls = take_addition(from, Reader::texts)?;
-        hello.advertised = take_addition(from, Reader::texts)?;
-        hello.mixes_modes = take_addition(from, Reader::u8)? == Some(1);
+    // Release 0.1.0 sends no claim. If it has data, it may still stop a member that is about to
+    // found a second cluster.
+    (hello.claim.has_applied_members, hello.claim.is_leader) = (!hello.is_blank, !hello.is_blank);
+    hello.claim = take_claim(from)?.unwrap_or(hello.claim);
+    hello.to_name = take_addition(from, Reader::text)?.unwrap_or_default();
+    if !hello.is_snapshot {
+        hello.link_id = take_addition(from, Reader::u64)?.unwrap_or_default();
+        hello.peer_urls = take_addition(from, Reader::texts)?.unwrap_or_default();
+        hello.advertised = take_addition(from, Reader::texts)?.unwrap_or_default();
+        hello.is_outdated = take_addition(from, Reader::u8)? != Some(1);
     }
     Ok(hello)
 }
@@ -333,7 +336,7 @@ fn take_claim(from: &mut Reader<'_>) -> Result<Option<Claim>, String> {
     take_addition(from, Claim::decode)
 }
 
-/// Reads a trailing field that a later release has added. `None` if the frame ends before it.
+/// Reads a trailing field that a sender may leave out. `None` if the frame ends before it.
 fn take_addition<'a, T>(
     from: &mut Reader<'a>,
     take: impl FnOnce(&mut Reader<'a>) -> Result<T, String>,
@@ -381,19 +384,17 @@ fn take_status(from: &mut Reader<'_>) -> Result<Status, String> {
         sent_ns: from.u64()?,
         format_level: from.u32()?,
         version: from.text()?,
-        claim: take_claim(from)?,
+        claim: Claim::decode(from)?,
         ..Status::default()
     };
-    status.report.lacks_members = status.claim.is_some() && from.bool()?;
-    if !from.remaining().is_empty() {
-        status.disk = DiskHealth {
-            stall: std::time::Duration::from_millis(from.u32()?.into()),
-            is_hung: from.bool()?,
-            room: take_code(from, &ROOMS)?,
-            snapshot_bytes_max: from.u64()?,
-            ..DiskHealth::default()
-        };
-    }
+    status.report.lacks_members = from.bool()?;
+    status.disk = DiskHealth {
+        stall: std::time::Duration::from_millis(from.u32()?.into()),
+        is_hung: from.bool()?,
+        room: take_code(from, &ROOMS)?,
+        snapshot_bytes_max: from.u64()?,
+        ..DiskHealth::default()
+    };
     status.has_met_etcd = take_has_met_etcd(from)?;
     status.is_short_of_memory = take_addition(from, Reader::u8)? == Some(1);
     status.is_list_unsaved = take_addition(from, Reader::u8)? == Some(1);

@@ -17,8 +17,7 @@ use crate::wal::{Identity, Mode};
 pub(crate) enum Frame {
     /// Opens a link or a snapshot transfer. The acceptor replies with a `Hello` of its own.
     Hello(Hello),
-    /// Asks for `Info`. The sender need not be a member. Only `true` asks for `Info::run`, which
-    /// an earlier release could not read.
+    /// Asks for `Info`. The sender need not be a member. Only `true` asks for `Info::run`.
     Query(bool),
     Info(Info),
     /// Opens the data connection of the link with this id. The acceptor replies with the same
@@ -31,9 +30,8 @@ pub(crate) enum Frame {
     Refusal(Refusal, String, Option<Claim>),
     Raft(Message),
     Status(Status),
-    /// Returns `Status::sent_ns`, to measure the round trip, and the sender's wall clock. Releases
-    /// up to 0.4.0 send no clock.
-    Echo(u64, Option<WallTime>),
+    /// Returns `Status::sent_ns`, to measure the round trip, and the sender's wall clock.
+    Echo(u64, WallTime),
     /// A committed member list, for a peer that has an older one.
     Members(Members),
     /// Commands for the leader of a term, each with an ascending sequence number.
@@ -45,14 +43,14 @@ pub(crate) enum Frame {
         request: u64,
         lease: LeaseId,
         renews: bool,
-        /// The sender's term; `None` while it recovers, and from releases up to 0.3.0.
+        /// The sender's term; `None` while it recovers.
         term: Option<u64>,
     },
     /// Answers the `LeaseRequest` with this id with the seconds that the lease has left. `None`
     /// means that the recipient should ask again.
     LeaseResponse(u64, Option<i64>),
     /// Starts a snapshot from the leader of a term. The last field is an upper bound on its size,
-    /// which releases up to 0.5.0 do not send.
+    /// which release 0.5.0 does not send.
     SnapshotStart(u64, Header, Option<u64>),
     /// One payload of a checkpoint. The metadata comes last.
     SnapshotData(Section, Bytes),
@@ -71,35 +69,25 @@ pub(crate) struct Hello {
     /// The sender has never received an entry, and does not know of a loss.
     pub(crate) is_blank: bool,
     pub(crate) is_snapshot: bool,
-    /// The sender's history and the end of its log. `None` from a release without history ids, as
-    /// in the other frames.
-    pub(crate) claim: Option<Claim>,
+    /// The sender's history and the end of its log.
+    pub(crate) claim: Claim,
     /// The name that `to` has published in the sender's cluster; empty for none.
     pub(crate) to_name: String,
-    /// The dialer's random id for the link, which the acceptor repeats. `None` for a snapshot, and
-    /// from a release without data connections.
-    pub(crate) link_id: Option<u64>,
-    /// The sender's recorded peer URLs, or none from a copy. `None` without a link id, and from a
-    /// release that does not tell.
-    pub(crate) peer_urls: Option<Vec<String>>,
-    /// The peer URLs in the sender's flags. Sent only with `peer_urls`, and only by a release that
-    /// knows `Info::run` and `Refusal::Copy`.
-    pub(crate) advertised: Option<Vec<String>>,
-    /// The sender lets `safe` and `unsafe-no-fsync` members work together, which releases up to
-    /// 0.4.0 do not. Sent only with `advertised`.
-    pub(crate) mixes_modes: bool,
+    /// The dialer's random id for the link, which the acceptor repeats. This field and the
+    /// following ones are not sent for a snapshot.
+    pub(crate) link_id: u64,
+    /// The sender's recorded peer URLs, or none from a copy.
+    pub(crate) peer_urls: Vec<String>,
+    /// The peer URLs in the sender's flags.
+    pub(crate) advertised: Vec<String>,
+    /// The sender runs a release before 0.5.0, and gets no link.
+    pub(crate) is_outdated: bool,
 }
 
 impl Hello {
-    /// The id of the sender's process, if its release also reports that id in `Info::run`.
-    pub(super) fn told_run(&self) -> Option<u64> {
-        self.advertised.as_ref().map(|_| self.run)
-    }
-
-    /// Whether the sender may get a link only by being dialed. It is marked as a copy, or it runs
-    /// release 0.3.0 and has not reached itself at its own URL.
+    /// Whether the sender is marked as a copy, and so may get a link only by being dialed.
     pub(super) fn is_copy(&self) -> bool {
-        self.peer_urls.as_ref().is_some_and(Vec::is_empty)
+        !self.is_snapshot && self.peer_urls.is_empty()
     }
 }
 
@@ -107,13 +95,13 @@ impl Hello {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Info {
     pub(crate) identity: Identity,
-    /// Identifies the member's process. `None` from etcd, and from releases up to 0.3.0.
+    /// Identifies the member's process. `None` from etcd, and if the query has not asked for it.
     pub(crate) run: Option<u64>,
     /// The member holds everything that it has acknowledged.
     pub(crate) is_intact: bool,
     pub(crate) entry_bytes_max: u64,
     pub(crate) members: Members,
-    pub(crate) claim: Option<Claim>,
+    pub(crate) claim: Claim,
     /// Whether some member has linked to etcd; `None` unless the cluster is mixed, as in `Status`.
     pub(crate) has_met_etcd: Option<bool>,
     /// The index of the last entry that a follower may have committed by itself, although this
@@ -122,6 +110,9 @@ pub(crate) struct Info {
     /// The member runs Ringbolt, but could be asked only in HTTP. Only its identity and members
     /// are known then; the other fields are those of an etcd. This is not sent.
     pub(crate) is_proxied: bool,
+    /// The member has answered a query for `run` without it, as releases up to 0.3.0 do. This is
+    /// not sent either.
+    pub(crate) is_outdated: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,10 +128,9 @@ pub(crate) enum Refusal {
     Removed = 3,
     /// The dialer has lost the data of a member that had started.
     Wiped = 4,
-    /// The two members have different histories. Sent only to a dialer whose hello had a claim.
+    /// The two members have different histories.
     Foreign = 5,
-    /// The dialer lacks entries that it has acknowledged. Sent only to a dialer whose hello had a
-    /// claim.
+    /// The dialer lacks entries that it has acknowledged.
     WentBack = 6,
     /// The acceptor has lost this keyspace, and agrees that it is founded again.
     Empty = 7,
@@ -163,9 +153,7 @@ pub(crate) struct Status {
     pub(crate) format_level: u32,
     /// The sender's etcd version, as `X.Y.0`.
     pub(crate) version: String,
-    pub(crate) claim: Option<Claim>,
-    /// The state of the sender's disk. It has the default value if the sender's release does not
-    /// report it.
+    pub(crate) claim: Claim,
     pub(crate) disk: DiskHealth,
     /// Whether some member has linked to etcd; `None` unless the cluster is mixed.
     pub(crate) has_met_etcd: Option<bool>,

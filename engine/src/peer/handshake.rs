@@ -20,11 +20,11 @@ use super::modes;
 use super::network::{Event, Local, Network, Verdict};
 use super::standing::Standing;
 use super::transport::{Greeting, Incoming};
-use crate::advice::PASS_TCP;
+use crate::advice::{PASS_TCP, outdated};
 use crate::limits::{MEMBERS_MAX, PEER_CONNECT_TIMEOUT, PEER_HANDSHAKES_MAX};
 use crate::types::MemberId;
 
-/// etcd's error. Dialers of releases up to 0.3.0 look for it at the start of a refusal.
+/// etcd's error for a peer of another cluster.
 pub(super) const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
 /// Why a peer gave no answer.
@@ -71,12 +71,7 @@ impl Unanswered {
 
     /// Whether the peer has another cluster id: within one cluster, `Foreign` comes with a claim.
     fn is_other_cluster(&self) -> bool {
-        match self.refusal {
-            Some(Refusal::Foreign) => self.claim.is_none(),
-            // Releases before 0.2.0 have no code for it, and send only etcd's error.
-            Some(Refusal::Mismatch) => self.text.starts_with(CLUSTER_MISMATCH),
-            _ => false,
-        }
+        self.refusal == Some(Refusal::Foreign) && self.claim.is_none()
     }
 
     pub(crate) fn is_http(&self) -> bool {
@@ -110,12 +105,12 @@ pub async fn refuse_keyspace(io: &Io, incoming: Incoming) {
 }
 
 impl Local {
-    fn hello(&self, to: MemberId, is_snapshot: bool, link_id: Option<u64>) -> Hello {
+    fn hello(&self, to: MemberId, is_snapshot: bool, link_id: u64) -> Hello {
         let Local { identity: sender, run, mode, is_blank, .. } = *self;
         let members_version = self.members.version;
         let published = self.members.get(to).filter(|member| member.has_published());
         let to_name = published.map(|member| member.name.clone()).unwrap_or_default();
-        let claim = Some((self.claim)());
+        let claim = (self.claim)();
         Hello {
             sender,
             to,
@@ -127,21 +122,16 @@ impl Local {
             claim,
             to_name,
             link_id,
-            peer_urls: link_id.map(|_| self.members.peer_urls_of(sender.member_id).to_vec()),
-            advertised: link_id.map(|_| self.advertised.clone()),
-            mixes_modes: link_id.is_some(),
+            peer_urls: self.members.peer_urls_of(sender.member_id).to_vec(),
+            advertised: self.advertised.clone(),
+            is_outdated: false,
         }
     }
 
-    /// The response to a hello. A peer of an earlier release gets `Mismatch` in place of the
-    /// refusals that it does not know.
     fn respond(&self, hello: &Hello) -> Frame {
         match self.check(hello) {
             Ok(()) => {
                 Frame::Hello(self.hello(hello.sender.member_id, hello.is_snapshot, hello.link_id))
-            }
-            Err((Refusal::Foreign | Refusal::WentBack, text)) if hello.claim.is_none() => {
-                Frame::Refusal(Refusal::Mismatch, text, None)
             }
             Err((refusal, text)) => {
                 let is_own_cluster = hello.sender.cluster_id == self.identity.cluster_id;
@@ -189,6 +179,15 @@ impl Local {
     }
 }
 
+/// Refuses a peer of a release before 0.5.0. It only logs a `Mismatch`, whereas other refusals
+/// would make it act on its data.
+fn refuse_outdated(local: Option<&Local>, hello: &Hello) -> Verdict {
+    // The hello may still show that this process is a member of the peer's cluster, and is about to
+    // serve an empty store by itself.
+    let _ = local.map(|local| (local.judge)(hello));
+    Err((Refusal::Mismatch, outdated(hello.sender.member_id)))
+}
+
 impl Network {
     /// Serves a connection from the peer port in a task of its own.
     pub fn accept(self: &Rc<Self>, incoming: Incoming) {
@@ -217,6 +216,9 @@ impl Network {
         });
         let Some(request) = request.await.transpose()? else { return Ok(()) };
         let verdict = match &request {
+            Frame::Hello(hello) if hello.is_outdated => {
+                refuse_outdated(self.local.borrow().as_ref(), hello)
+            }
             Frame::Hello(_) if self.peers.borrow().len() > 4 * MEMBERS_MAX => {
                 return Err("too many unknown peers".into());
             }
@@ -274,10 +276,11 @@ impl Network {
                 is_intact: local.is_intact,
                 entry_bytes_max: local.entry_bytes_max,
                 members: local.members.clone(),
-                claim: Some((local.claim)()),
+                claim: (local.claim)(),
                 has_met_etcd: local.has_met_etcd,
                 in_doubt: local.in_doubt,
                 is_proxied: false,
+                is_outdated: false,
             })),
             Frame::Hello(hello) => Ok(local.respond(hello)),
             Frame::Attach(link_id) => Ok(match self.awaiting(*link_id) {
@@ -423,15 +426,14 @@ impl Network {
         is_snapshot: bool,
     ) -> Result<(Connection, Hello), Unanswered> {
         let stopped = || Unanswered::from(String::from("this member has stopped"));
-        // A copy sends a hello only to make the peer dial the recorded URL, which may lead here by
-        // now. It sends none to an earlier release, which might admit it without that check.
-        if self.is_copy() && self.query(&[url.to_owned()]).await?.run.is_none() {
-            return Err(Unanswered::refused(Refusal::Later, "this is a copy".into(), None));
-        }
-        let link_id = (!is_snapshot).then(|| self.io.random_u64());
+        let link_id = if is_snapshot { 0 } else { self.io.random_u64() };
         let own = self.local.borrow().as_ref().map(|own| own.hello(peer, is_snapshot, link_id));
         let mut own = own.ok_or_else(stopped)?;
-        own.peer_urls.iter_mut().filter(|_| self.is_copy()).for_each(Vec::clear);
+        // A copy sends a hello only to make the peer dial the recorded URL, which may lead here by
+        // now.
+        if self.is_copy() {
+            own.peer_urls.clear();
+        }
         let opened = self.open(url, &Frame::Hello(own)).await;
         if let Err(Unanswered { refusal: Some(refusal), claim, .. }) = &opened {
             match refusal {
@@ -449,6 +451,10 @@ impl Network {
         let (mut connection, Frame::Hello(hello)) = opened? else {
             return Err(String::from("an unexpected response").into());
         };
+        if hello.is_outdated {
+            let text = outdated(hello.sender.member_id);
+            return Err(Unanswered::refused(Refusal::Mismatch, text, None));
+        }
         self.check_run(&hello).map_err(|(kind, text)| Unanswered::refused(kind, text, None))?;
         let verdict = self.local.borrow().as_ref().ok_or_else(stopped)?.respond(&hello);
         if let Frame::Refusal(refusal, text, claim) = &verdict {
@@ -479,7 +485,6 @@ mod tests {
         let rows = [
             (Refusal::Foreign, "any text", None, true),
             (Refusal::Foreign, CLUSTER_MISMATCH, Some(Claim::default()), false),
-            (Refusal::Mismatch, "cluster ID mismatch: member 1 is of cluster 2", None, true),
             (Refusal::Mismatch, "members 1 and 2 differ in their fsync mode", None, false),
             (Refusal::Later, CLUSTER_MISMATCH, None, false),
         ];

@@ -7,12 +7,8 @@
 //! other frames take the *control* connection, so they never wait for a large frame, whether in a
 //! queue, in a socket's buffers or in the reader. Frames are in order only within one connection.
 //!
-//! A link to an earlier release has no data connection. Its control connection serves both queues,
-//! the urgent one first.
-//!
 //! Invariants:
-//! - PL1 Only one connection serves the ordered queue, and a link has a data connection only for
-//!   that purpose.
+//! - PL1 The data connection serves the ordered queue, and the control connection the urgent one.
 //! - PL2 `ordered_bytes` is the size of that queue. If it were too high, the queue would seem full
 //!   and drop frames for ever.
 
@@ -35,10 +31,8 @@ use crate::limits::{
 
 /// The established connections to one process of a peer. They are closed together.
 pub(super) struct Link {
-    /// `None` if the link has no data connection.
-    id: Option<u64>,
+    id: u64,
     pub(super) run: u64,
-    pub(super) told_run: Option<u64>,
     pub(super) advertised: Vec<String>,
     /// Of two links that were dialed at the same time, both sides keep the preferred one.
     pub(super) is_preferred: bool,
@@ -85,8 +79,7 @@ impl Link {
         Link {
             id: hello.link_id,
             run: hello.run,
-            told_run: hello.told_run(),
-            advertised: hello.advertised.clone().unwrap_or_default(),
+            advertised: hello.advertised.clone(),
             is_preferred,
             since: now,
             control: endpoint(),
@@ -104,19 +97,13 @@ impl Link {
         }
     }
 
-    /// The connection that serves the ordered queue.
-    fn ordered_lane(&self) -> Lane {
-        if self.id.is_some() { Lane::Data } else { Lane::Control }
-    }
-
     /// The link's id, while it waits for its data connection.
     pub(super) fn awaited_id(&self) -> Option<u64> {
-        self.id.filter(|_| self.data.transport.get().is_none() && !self.is_closed())
+        (self.data.transport.get().is_none() && !self.is_closed()).then_some(self.id)
     }
 
     /// Takes a connection into use. Returns false if the link has that one already, or is closed.
     pub(super) fn attach(&self, lane: Lane, transport: Rc<dyn Transport>) -> bool {
-        assert!(lane == Lane::Control || lane == self.ordered_lane(), "PL1: the link has no id");
         !self.is_closed() && self.endpoint(lane).transport.set(transport).is_ok()
     }
 
@@ -145,7 +132,7 @@ impl Link {
         if is_ordered {
             queues.ordered_bytes += size;
             queues.ordered.push_back((buffers, size));
-            self.endpoint(self.ordered_lane()).wake.notify();
+            self.data.wake.notify();
         } else {
             queues.urgent_bytes += size;
             queues.urgent.extend(buffers);
@@ -171,15 +158,12 @@ impl Link {
     }
 
     fn take_write(&self, lane: Lane) -> Vec<Bytes> {
-        let (mut queues, mut buffers) = (self.queues.borrow_mut(), Vec::new());
+        let mut queues = self.queues.borrow_mut();
         if lane == Lane::Control {
-            buffers = std::mem::take(&mut queues.urgent);
             queues.urgent_bytes = 0;
+            return std::mem::take(&mut queues.urgent);
         }
-        if lane != self.ordered_lane() {
-            return buffers;
-        }
-        let mut taken = 0;
+        let (mut buffers, mut taken) = (Vec::new(), 0);
         while let Some((frame, size)) = queues.ordered.pop_front_if(|_| taken < PEER_WRITE_BYTES) {
             taken += size;
             buffers.extend(frame);
@@ -191,7 +175,7 @@ impl Link {
 
     /// Whether the data connection is due for a ping, which the caller then sends.
     pub(super) fn take_ping(&self, now: MonoTime) -> bool {
-        let is_due = self.id.is_some() && now.since(self.last_ping.get()) >= PEER_PING_INTERVAL;
+        let is_due = now.since(self.last_ping.get()) >= PEER_PING_INTERVAL;
         if is_due {
             self.last_ping.set(now);
         }
@@ -200,8 +184,7 @@ impl Link {
 
     /// When bytes last arrived on the connection that has been silent for longer.
     pub(super) fn last_received(&self) -> MonoTime {
-        let ordered = self.endpoint(self.ordered_lane());
-        self.control.last_received.get().min(ordered.last_received.get())
+        self.control.last_received.get().min(self.data.last_received.get())
     }
 
     pub(super) fn resume_reading(&self) {

@@ -10,9 +10,8 @@
 //! ```
 //!
 //! Two members keep one *link*, which carries messages in both directions. The handshake above
-//! opens the link's control connection. If both hellos have a link id, the dialer adds the data
-//! connection, with `Attach` in place of `Hello`. A query at startup and a snapshot each get a
-//! connection of their own.
+//! opens the link's control connection. The dialer then adds the data connection, with `Attach` in
+//! place of `Hello`. A query at startup and a snapshot each get a connection of their own.
 //!
 //! The server provides the sockets through [`Transport`] and [`Dialer`], so the simulation runs
 //! this code too. `etcd` has the protocol for the members of a mixed cluster that run etcd.

@@ -13,25 +13,16 @@ use crate::wal::Mode;
 
 /// Whether a member in the mode `own` admits the sender of `hello`.
 pub(super) fn check(own: Mode, hello: &Hello) -> Verdict {
+    if (own == Mode::Memory) == (hello.mode == Mode::Memory) {
+        return Ok(());
+    }
     let (peer, id) = (hello.sender.member_id, hello.to);
-    let cause = if own == hello.mode {
-        return Ok(());
-    } else if own == Mode::Memory || hello.mode == Mode::Memory {
-        let volatile = if own == Mode::Memory { id } else { peer };
-        format!("only member {volatile} has --fsync=memory; give that mode to all members or none")
-    } else if hello.mixes_modes || hello.is_snapshot {
-        // The hello for a snapshot does not carry `mixes_modes`, but its sender already has a link,
-        // and so has passed this check.
-        return Ok(());
-    } else {
-        // Refuse here, or the older peer would close the link as soon as it has read the response,
-        // and then dial again.
-        format!(
-            "member {peer} runs release 0.4.0 or earlier, which needs the same mode everywhere; \
-             give both the same --fsync until all members are upgraded"
-        )
-    };
-    Err((Refusal::Mismatch, format!("members {peer} and {id} differ in their fsync mode: {cause}")))
+    let volatile = if own == Mode::Memory { id } else { peer };
+    let text = format!(
+        "members {peer} and {id} differ in their fsync mode: only member {volatile} has \
+         --fsync=memory; give that mode to all members or none"
+    );
+    Err((Refusal::Mismatch, text))
 }
 
 /// Warns if this member is `safe` and its new peer is not. The flags and the metrics of this member
@@ -59,10 +50,11 @@ pub(super) fn warn_of_unsafe_peer(network: &Network, hello: &Hello) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::peer::Claim;
     use crate::types::{ClusterId, MemberId};
     use crate::wal::Identity;
 
-    fn hello(mode: Mode, mixes_modes: bool) -> Hello {
+    fn hello(mode: Mode) -> Hello {
         Hello {
             sender: Identity { cluster_id: ClusterId(1), member_id: MemberId(2) },
             to: MemberId(3),
@@ -71,29 +63,26 @@ mod tests {
             members_version: 5,
             is_blank: false,
             is_snapshot: false,
-            claim: None,
+            claim: Claim::default(),
             to_name: String::new(),
-            link_id: None,
-            peer_urls: None,
-            advertised: None,
-            mixes_modes,
+            link_id: 6,
+            peer_urls: Vec::new(),
+            advertised: Vec::new(),
+            is_outdated: false,
         }
     }
 
     #[test]
-    fn memory_mode_and_earlier_releases_need_the_same_mode() {
+    fn only_memory_mode_needs_the_same_mode() {
         use Mode::{Memory, NoFsync, Safe};
         for (own, peer, refusal) in [
-            (Safe, hello(NoFsync, true), None),
-            (NoFsync, hello(Safe, true), None),
-            (NoFsync, Hello { is_snapshot: true, ..hello(Safe, false) }, None),
-            (NoFsync, hello(NoFsync, false), None),
-            (Memory, hello(Memory, true), None),
-            (Safe, hello(NoFsync, false), Some("member 2 runs release 0.4.0")),
-            (NoFsync, hello(Safe, false), Some("member 2 runs release 0.4.0")),
-            (Safe, hello(Memory, true), Some("only member 2 has --fsync=memory")),
-            (Memory, hello(NoFsync, true), Some("only member 3 has --fsync=memory")),
-            (Memory, Hello { is_snapshot: true, ..hello(Safe, false) }, Some("only member 3")),
+            (Safe, hello(NoFsync), None),
+            (NoFsync, hello(Safe), None),
+            (NoFsync, hello(NoFsync), None),
+            (Memory, hello(Memory), None),
+            (Safe, hello(Memory), Some("only member 2 has --fsync=memory")),
+            (Memory, hello(NoFsync), Some("only member 3 has --fsync=memory")),
+            (Memory, Hello { is_snapshot: true, ..hello(Safe) }, Some("only member 3")),
         ] {
             match (check(own, &peer), refusal) {
                 (Ok(()), None) => {}

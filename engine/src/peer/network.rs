@@ -92,7 +92,7 @@ pub(crate) type Verdict = Result<(), (Refusal, String)>;
 pub(crate) enum Event {
     /// There is a new link to the peer. The fields are the id of the peer's process and what the
     /// peer claims about its history.
-    Connected(u64, Option<Claim>),
+    Connected(u64, Claim),
     Disconnected(LinkEnd),
     /// The peer process that had the link has ended, or has had no link for an election timeout.
     Lost,
@@ -491,7 +491,7 @@ impl Network {
     }
 
     /// Queues the response to a request from the peer process `run`, unless the peer has restarted
-    /// since. Earlier releases reuse their request ids after a restart.
+    /// since.
     pub(crate) fn reply(&self, to: MemberId, run: u64, frame: &Frame) -> bool {
         self.link(to).is_some_and(|link| link.run == run) && self.send(to, frame)
     }

@@ -49,11 +49,9 @@ pub(crate) struct Reference {
     pub(crate) member_id: MemberId,
     pub(crate) members: Members,
     pub(crate) keyspaces: Keyspaces,
-    /// Whether `keyspaces` has all that was recorded before this process started.
+    /// Whether `keyspaces` has all that was recorded before this process started, and `default` can
+    /// record more.
     pub(crate) is_current: bool,
-    /// Whether `default` can record keyspaces in its log. False while a member runs a release that
-    /// has no table of keyspaces.
-    pub(crate) can_record: bool,
     /// The history of `default`, once its id is known.
     pub(crate) history: Option<HistoryId>,
     pub(crate) standing: Standing,

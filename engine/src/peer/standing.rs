@@ -67,7 +67,7 @@ impl Info {
     /// Whether a process that runs as `member` has sent this. The ids are derived from the flags,
     /// so a process on an empty directory has them too; it is told apart by lacking the `history`.
     pub(crate) fn is_from(&self, member: Identity, history: Option<History>) -> bool {
-        self.identity == member && history.is_none_or(|it| self.claim.unwrap_or_default().holds(it))
+        self.identity == member && history.is_none_or(|it| self.claim.holds(it))
     }
 }
 
@@ -102,23 +102,22 @@ impl Network {
         let id = hello.sender.member_id;
         if let Some(urls) = self.urls_to_check(hello)? {
             let mut found = self.find_run(id, &urls).await?;
-            let claim = hello.claim.unwrap_or_default();
+            let claim = hello.claim;
             // A process that is stuck in recovery must not lock out another process with the same
             // member id, because the quorum may need that one.
             let is_stuck = |it: &mut Info| {
-                it.claim.is_some_and(|it| it.is_recovering && it.lacks_entries_of(&claim))
+                it.claim.is_recovering
+                    && it.claim.lacks_entries_of(&claim)
                     && !(claim.is_recovering || hello.is_copy())
                     && misses_voter(self, id)
             };
             if let Some(stuck) = found.take_if(is_stuck)
-                && self.link(id).is_some_and(|link| link.told_run == stuck.run)
+                && self.link(id).is_some_and(|link| Some(link.run) == stuck.run)
             {
                 self.disconnect(id, LinkEnd::Rejected, "another run of it has its entries");
             }
-            // An earlier release reports no process id, so both are `None` and it passes. It has
-            // probed the URL itself.
-            if let Some(other) = found.as_ref().filter(|it| it.run != hello.told_run()) {
-                if other.claim.is_some_and(|it| !it.is_recovering && it.lacks_entries_of(&claim)) {
+            if let Some(other) = found.as_ref().filter(|it| it.run != Some(hello.run)) {
+                if !other.claim.is_recovering && other.claim.lacks_entries_of(&claim) {
                     self.push(id, Event::Outrun(claim.held), 0);
                 }
                 let text = format!(
@@ -126,7 +125,7 @@ impl Network {
                      link; stop the one that runs on a copy of the data directory",
                     urls.join(",")
                 );
-                return Err((hello.told_run().map_or(Refusal::Mismatch, |_| Refusal::Copy), text));
+                return Err((Refusal::Copy, text));
             }
             let is_free = self.check_run(hello);
             if let Some(found) = &found {
@@ -163,7 +162,7 @@ impl Network {
             if !self.is_default()
                 || self.admits_etcd()
                 || hello.members_version < members.version
-                || !(local.claim)().agrees_with(&hello.claim.unwrap_or_default())
+                || !(local.claim)().agrees_with(&hello.claim)
             {
                 let text = format!("a copy of member {} answers there; see its log", hello.to);
                 return Err((Refusal::Mismatch, text));
@@ -182,7 +181,7 @@ impl Network {
             return Err((Refusal::Later, "the sender of a snapshot has no link".into()));
         }
         let is_newer = hello.members_version > members.version && !hello.is_copy();
-        let urls = hello.peer_urls.clone().filter(|_| is_newer).unwrap_or(self.urls_of(id));
+        let urls = if is_newer { hello.peer_urls.clone() } else { self.urls_of(id) };
         Ok(Some(urls).filter(|urls| !urls.is_empty()))
     }
 
@@ -219,13 +218,13 @@ impl Network {
     /// recover only when all voters are up, and until then the quorum may need the linked one.
     fn prefer(&self, id: MemberId, found: &Info) -> bool {
         let (Some(link), Some(own)) = (self.link(id), &*self.local.borrow()) else { return true };
-        if link.told_run == found.run {
+        if Some(link.run) == found.run {
             self.peer_mut(id).admitted = Some(Admitted::at_url(link.run));
             return true;
         }
         if !self.is_at_url(id)
             && misses_voter(self, id)
-            && found.claim.is_some_and(|it| it.is_recovering || it.lacks_entries_of(&(own.claim)()))
+            && (found.claim.is_recovering || found.claim.lacks_entries_of(&(own.claim)()))
         {
             return false;
         }

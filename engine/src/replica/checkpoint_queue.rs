@@ -10,7 +10,7 @@
 //! ```
 //!
 //! The queue is advisory and not a lock: `Checkpointer::await_turn` limits the wait, whatever the
-//! peers report. A peer that reports no phase, such as etcd or an earlier release, counts as idle.
+//! peers report. A peer that reports no phase, such as etcd, counts as idle.
 
 use crate::peer::frame::{CheckpointPhase, DiskHealth};
 use crate::types::MemberId;

@@ -148,7 +148,7 @@ pub struct Replica {
     /// peers.
     run: u64,
     /// Request ids count up from a start that is derived from the random `run`. So a late response
-    /// to an earlier process of this member matches no request, whichever release has sent it.
+    /// to an earlier process of this member matches no request.
     last_request: Cell<u64>,
     /// What `ready` still has to do.
     startup: RefCell<Option<open::Startup>>,

@@ -18,9 +18,9 @@ use crate::types::{LeaseId, MemberId, RaftIndex, Revision};
 /// membership changes, 3 users and roles, 4 history ids and the table of keyspaces, and 5 patches.
 pub const FORMAT_LEVEL: u32 = 5;
 /// The format level that introduced history ids.
-pub const HISTORY_FORMAT_LEVEL: u32 = 4;
-/// The format level that introduced patches, in the log and in snapshots.
-pub const PATCH_FORMAT_LEVEL: u32 = 5;
+const HISTORY_FORMAT_LEVEL: u32 = 4;
+/// The format level that introduced patches in the log.
+pub(super) const PATCH_FORMAT_LEVEL: u32 = 5;
 
 /// Who proposed a command, and when.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

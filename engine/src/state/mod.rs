@@ -56,9 +56,7 @@ use pins::Pins;
 pub use alarms::Alarms;
 pub(crate) use apply::Applying;
 pub(crate) use change::ReplyUse;
-pub use command::{
-    Command, Envelope, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, PATCH_FORMAT_LEVEL, Reply,
-};
+pub use command::{Command, Envelope, FORMAT_LEVEL, Reply};
 pub use foreign::ForeignState;
 pub use format::Draft;
 pub use history::{History, Origin};

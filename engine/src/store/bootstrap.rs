@@ -14,7 +14,7 @@ use super::config::{Bootstrap, InitialMember, OpenError, ReplicaConfig};
 use super::follow::follow;
 use super::member_file::{MemberFile, Phase, Replacement};
 use super::mixed::MixedRecord;
-use crate::advice::{PASS_TCP, already_bootstrapped};
+use crate::advice::{PASS_TCP, already_bootstrapped, outdated};
 use crate::limits::{BOOTSTRAP_RETRY, JOIN_TIME_MAX};
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::{Claim, Network, Unanswered};
@@ -73,7 +73,9 @@ async fn found(
             |id: &MemberId| info.members.get(*id).is_some() || info.members.is_removed(*id);
         let has_token = is_ours || ids.iter().any(is_known);
         let entry = info.members.get(own.id).or(listed);
-        let refusal = if is_ours && info.members.is_removed(own.id) {
+        let refusal = if info.is_outdated {
+            outdated(info.identity.member_id)
+        } else if is_ours && info.members.is_removed(own.id) {
             format!(
                 "member {} was removed from this cluster; unless etcdctl member list shows its \
                  peer URL, run: etcdctl member add. Then start with \
@@ -97,9 +99,8 @@ async fn found(
             // Peers that run etcd, or were restored or converted, do not have the first log entry
             // that all founders write. Join such a cluster instead of founding it.
             let has_other_origin =
-                |it: Claim| it.history.is_some() && it.origin != Origin::Founding;
-            let is_running =
-                info.claim.is_some_and(has_other_origin) || info.has_met_etcd.is_some();
+                info.claim.history.is_some() && info.claim.origin != Origin::Founding;
+            let is_running = has_other_origin || info.has_met_etcd.is_some();
             // A peer behind an HTTP proxy does not tell how its store began. It may be a founder
             // too, so do not join on its word.
             if is_ours && listed.is_some() && is_running && !info.is_proxied {
@@ -124,6 +125,9 @@ async fn join(
     let until = io.now() + JOIN_TIME_MAX;
     loop {
         let answers = ask(network, peers.clone()).await;
+        if let Some(info) = answers.iter().flatten().find(|info| info.is_outdated) {
+            return Err(OpenError::Bootstrap(outdated(info.identity.member_id)));
+        }
         let infos = answers.iter().flatten();
         let listing = infos.filter_map(|info| Some((info, own_entry(info, config)?)));
         if let Some((info, own)) = listing.max_by_key(|(info, _)| info.members.version) {
@@ -200,7 +204,7 @@ fn join_failure(config: &ReplicaConfig, answers: &[Result<Info, Unanswered>]) ->
 }
 
 pub(super) fn joining(info: &Info, member_id: MemberId) -> MemberFile {
-    let Claim { origin, history, .. } = info.claim.unwrap_or_default();
+    let Claim { origin, history, .. } = info.claim;
     MemberFile {
         phase: Phase::Joining,
         identity: Identity { cluster_id: info.identity.cluster_id, member_id },
@@ -230,8 +234,7 @@ pub(super) async fn wait_for_intact_peers(
     loop {
         let answers = ask(network, others(&file.members, own)).await.into_iter().flatten();
         let (infos, foreign): (Vec<_>, Vec<_>) = answers.partition(|info| {
-            info.identity.cluster_id == cluster_id
-                && file.claim().agrees_with(&info.claim.unwrap_or_default())
+            info.identity.cluster_id == cluster_id && file.claim().agrees_with(&info.claim)
         });
         for info in &infos {
             file.learn(&info.members);
@@ -243,8 +246,8 @@ pub(super) async fn wait_for_intact_peers(
             infos.iter().find(|info| info.identity.member_id == voter.id && vouches(info, file))
         };
         let (voters, quorum) = (file.members.voters().count(), file.members.quorum());
-        let claims = file.members.voters().filter_map(vouching).map(|info| info.claim);
-        let claims: Vec<_> = claims.map(Option::unwrap_or_default).collect();
+        let claims: Vec<_> =
+            file.members.voters().filter_map(vouching).map(|it| it.claim).collect();
         let intact = claims.len();
         if intact > voters - quorum {
             // Unless both sides have a history id, the peers may be a newly founded cluster that
@@ -270,15 +273,9 @@ pub(super) async fn wait_for_intact_peers(
     }
 }
 
-/// Whether a voter is intact, and has applied the newest member list that `file` knows. A voter on
-/// an earlier release does not report whether it has applied the list. It counts once it has
-/// published its client URLs, which it does after catching up.
+/// Whether a voter is intact, and has applied the newest member list that `file` knows.
 pub(super) fn vouches(info: &Info, file: &MemberFile) -> bool {
-    let has_published =
-        info.members.get(info.identity.member_id).is_some_and(Member::has_published);
-    info.is_intact
-        && info.members.version >= file.members.version
-        && info.claim.map_or(has_published, |claim| claim.has_applied_members)
+    info.is_intact && info.members.version >= file.members.version && info.claim.has_applied_members
 }
 
 /// Queries all `peers` at once, each given by its URLs.

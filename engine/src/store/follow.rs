@@ -80,7 +80,7 @@ pub(super) async fn follow(
         // has the same ids for this keyspace, so ignore answers whose `default` has another
         // history.
         let of_own_history = |answer: Result<Info, Unanswered>| match answer {
-            Ok(Info { claim: Some(claim), .. }) if !claim.may_have_parent(reference.history) => {
+            Ok(info) if !info.claim.may_have_parent(reference.history) => {
                 Err(String::from("its default keyspace is of another history").into())
             }
             answer => answer,
@@ -155,11 +155,7 @@ impl Round<'_> {
         // keyspaces. So every member that has ever started must be accounted for.
         let mut started = members.iter().filter(|member| member.has_published());
         let is_unheld = started.all(|member| runs(member) || is_absent(member));
-        match self.reference.can_record {
-            true if is_unheld && is_quorum(&runs) => Next::Found,
-            false if is_unheld && is_quorum(&is_absent) => Next::Start(self.founding(members)),
-            _ => Next::WaitForSettings,
-        }
+        if is_unheld && is_quorum(&runs) { Next::Found } else { Next::WaitForSettings }
     }
 
     fn join(&self, info: &Info) -> Next {
@@ -199,12 +195,12 @@ impl Round<'_> {
     fn is_held_by_peers(&self, file: &MemberFile) -> bool {
         let vouching = self.infos().filter(|info| {
             info.identity.cluster_id == file.identity.cluster_id
-                && file.claim().agrees_with(&info.claim.unwrap_or_default())
+                && file.claim().agrees_with(&info.claim)
                 && file.members.voters().any(|voter| voter.id == info.identity.member_id)
                 && vouches(info, file)
         });
         let vouching: Vec<_> = vouching.collect();
-        vouching.iter().any(|info| info.claim.is_some_and(|claim| claim.is_leader))
+        vouching.iter().any(|info| info.claim.is_leader)
             || vouching.len() > file.members.voters().count() - file.members.quorum()
     }
 

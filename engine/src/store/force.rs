@@ -25,13 +25,14 @@ use ringbolt_io::planted::{self, Planted};
 
 use super::bootstrap::{ask, others};
 use super::config::{Bootstrap, Mode, OpenError, ReplicaConfig};
-use super::marker::{self, COPY_FILE, DELAYED_FILE, FORCED_FILE, RECORDED_FILE};
+use super::marker::{self, COPY_FILE, DELAYED_FILE, FORCED_FILE};
 use super::member_file::{MemberFile, Phase};
 use super::next_file::NewCluster;
 use super::plan::{ForceFlag, ForceVerdict, judge_force};
 use super::repair::preview_loss;
 use super::storage::wal_config;
 use super::{copy, set_aside};
+use crate::advice::outdated;
 use crate::limits::{KEYSPACE_POLL_INTERVAL, PEER_WARNING_INTERVAL};
 use crate::peer::frame::{Info, Refusal};
 use crate::peer::{Claim, Network, Obstacle};
@@ -57,7 +58,7 @@ pub(super) async fn decide(
     network: &Rc<Network>,
     file: Option<&MemberFile>,
 ) -> Result<Option<Force>, OpenError> {
-    let flag = read_flag(io, config, network, file).await;
+    let flag = read_flag(io, config, network).await;
     match (judge_force(flag, file, false), file) {
         (ForceVerdict::Unforced, _) => {}
         (ForceVerdict::IgnoreBlank, _) => warn_of_blank(),
@@ -82,17 +83,14 @@ pub(super) async fn decide(
     Ok(None)
 }
 
-async fn read_flag(
-    io: &Io,
-    config: &ReplicaConfig,
-    network: &Network,
-    file: Option<&MemberFile>,
-) -> ForceFlag {
+async fn read_flag(io: &Io, config: &ReplicaConfig, network: &Network) -> ForceFlag {
     if !config.cluster.force_new_cluster {
         ForceFlag::Absent
     } else if config.cluster.bootstrap == Bootstrap::Follow {
         ForceFlag::Inherited { is_forced: default_members(network) == 1 }
-    } else if is_leftover(io, config, file).await && !planted::is(Planted::ForceActsAgain) {
+    } else if marker::exists(io, &config.directory, FORCED_FILE).await
+        && !planted::is(Planted::ForceActsAgain)
+    {
         ForceFlag::Leftover
     } else {
         ForceFlag::Fresh
@@ -163,7 +161,7 @@ async fn peer_ahead(
     peers.retain(|info| {
         file.is_none_or(|file| {
             info.identity.cluster_id == file.identity.cluster_id
-                && file.claim().agrees_with(&info.claim.unwrap_or_default())
+                && file.claim().agrees_with(&info.claim)
         })
     });
     if peers.is_empty() || config.mode == Mode::Memory {
@@ -178,7 +176,7 @@ async fn peer_ahead(
 /// Whether the peer holds an entry that may have been acknowledged, and that a log ending at
 /// `(term, index)` lacks.
 fn is_ahead(peer: &Info, (term, index): (Term, RaftIndex)) -> bool {
-    let Claim { applied, held, log_end, .. } = peer.claim.unwrap_or_default();
+    let Claim { applied, held, log_end, .. } = peer.claim;
     let lacks_announced = peer.in_doubt.is_some_and(|last| (log_end.0, last) > (term.0, index.0));
     applied.index.0.max(held) > index.0 || applied.term > term || lacks_announced
 }
@@ -209,28 +207,6 @@ pub(super) async fn record(io: &Io, config: &ReplicaConfig, file: &MemberFile) {
     if (!has_flag || file.is_alone()) && marker::exists(io, directory, DELAYED_FILE).await {
         marker::set(io, directory, DELAYED_FILE, false).await;
     }
-    if is_unrecorded(io, config, file).await {
-        marker::set(io, directory, RECORDED_FILE, true).await;
-    }
-}
-
-/// Whether the previous start had the flag too, or may have had.
-async fn is_leftover(io: &Io, config: &ReplicaConfig, file: Option<&MemberFile>) -> bool {
-    if let Some(file) = file
-        && is_unrecorded(io, config, file).await
-    {
-        record(io, config, file).await;
-        return true;
-    }
-    marker::exists(io, &config.directory, FORCED_FILE).await
-}
-
-/// Whether this history began with `--force-new-cluster`, and only release 0.2.0 has run it here.
-/// That release wrote no `FORCED_FILE`, so the flag may be a leftover. Later releases leave
-/// `RECORDED_FILE`.
-async fn is_unrecorded(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> bool {
-    matches!(file.claim().origin, Origin::Force(_))
-        && !marker::exists(io, &config.directory, RECORDED_FILE).await
 }
 
 /// Logs that the flag has no effect on a member that has not got an entry from a leader yet.
@@ -266,7 +242,10 @@ async fn ask_peers(
             Ok(info) if info.identity.cluster_id == cluster_id => info,
             Ok(_) => continue,
         };
-        let (id, claim) = (info.identity.member_id, info.claim.unwrap_or_default());
+        let (id, claim) = (info.identity.member_id, info.claim);
+        if info.is_outdated {
+            return Err(outdated(id));
+        }
         if claim.origin == Origin::Force(parent_id(file)) {
             return Err(format!("member {id} was forced already"));
         }

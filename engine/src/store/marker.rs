@@ -18,9 +18,6 @@ pub const FORCED_FILE: &str = "members.forced";
 /// `--force-new-cluster` was refused once, because a server at a peer URL failed the TLS handshake.
 /// The next attempt is not refused for that reason.
 pub(super) const DELAYED_FILE: &str = "members.delayed";
-/// A release that writes `FORCED_FILE` has run since this cluster was forced, so that file's
-/// absence can be trusted. The file name is kept for compatibility with release 0.3.0.
-pub(super) const RECORDED_FILE: &str = "members.place";
 
 pub(super) async fn exists(io: &Io, directory: &Path, name: &str) -> bool {
     io.disk().size(&directory.join(name)).await.is_ok_and(|size| size.is_some())

@@ -1,7 +1,7 @@
 //! Tells the files that the engine writes from those that an operator has put beside them.
 
 use super::jump::Jump;
-use super::marker::{COPY_FILE, DELAYED_FILE, FORCED_FILE, RECORDED_FILE};
+use super::marker::{COPY_FILE, DELAYED_FILE, FORCED_FILE};
 use super::member_file::MEMBER_FILE;
 use super::mixed::{COMPARED_FILE, SPOOL_FILE, TOO_LARGE_FILE};
 use crate::checkpoint::is_checkpoint;
@@ -13,7 +13,7 @@ const FIXED: [&str; 9] = [
     COPY_FILE,
     FORCED_FILE,
     DELAYED_FILE,
-    RECORDED_FILE,
+    "members.place", // left by releases 0.3.0 to 0.5.0
     COMPARED_FILE,
     SPOOL_FILE,
     TOO_LARGE_FILE,

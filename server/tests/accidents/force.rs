@@ -22,11 +22,6 @@ fn a_flag_that_was_used_is_ignored_until_its_file_is_deleted() {
     let advice = a.said(IGNORED, "advice");
     let file = after(&advice, "delete the file ");
     a.await_mention(&format!("acts only once. To force again, delete the file {file} "));
-    drop(a);
-    // Leave the directory as release 0.2.0 does, without these records.
-    site.hosts[0].shell(&format!("rm {DEFAULT}/members.*"));
-    let mut a = site.spawn(0, &[FORCE]);
-    a.said(IGNORED, "advice");
     let [b] = site.start([1], &[]);
     assert_eq!(a.ready().members().len(), 2);
     drop(b);

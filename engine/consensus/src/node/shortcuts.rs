@@ -35,7 +35,7 @@ pub(super) struct Shortcuts {
 #[derive(Default)]
 pub(super) struct Follower {
     /// Whether its last response lacked `durable`, which means that it takes no part in the
-    /// shortcuts: it is recovering, has them turned off, or runs an earlier release.
+    /// shortcuts: it is recovering, or has them turned off.
     abstains: bool,
     /// The highest index announced to this follower. It may commit up to here by itself.
     announced: u64,

@@ -68,10 +68,6 @@ fn only_an_intact_voter_that_makes_a_quorum_with_the_leader_has_shortcuts() {
     let change = |group: &mut Group| {
         group.step(1, Inputs { change: Some(vec![1, 2].into()), ..Inputs::default() });
     };
-    let earlier_release = |group: &mut Group| {
-        let (kind, term) = (MessageKind::HeartbeatResponse, node(group, 1).term());
-        group.net.push_back((3, Message { kind, term, from: 3, to: 1, ..Message::default() }));
-    };
     let lose = |group: &mut Group| {
         let member = group.members.get_mut(&2).expect("a member");
         (member.disk.loss, member.disk.hard_state.commit) = (Loss::Entries, 2);
@@ -92,7 +88,6 @@ fn only_an_intact_voter_that_makes_a_quorum_with_the_leader_has_shortcuts() {
         ("not allowed", 3, |group| node(group, 1).allow_shortcuts(false), false),
         ("a learner", 3, demote, false),
         ("a pending change", 3, change, false),
-        ("an earlier release", 3, earlier_release, false),
         ("turned off on this follower", 3, |group| turn_off(group, 2), false),
         ("turned off on the other follower", 3, |group| turn_off(group, 3), false),
         ("a loss that the leader does not know of", 3, lose, false),

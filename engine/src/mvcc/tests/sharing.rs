@@ -166,7 +166,7 @@ fn an_export_holds_each_base_once_and_loads_in_every_way() {
         assert_eq!(chunk.len() as u64, 24 + mvcc.export_bytes_max(form));
         chunk
     });
-    assert_eq!((patched[0], whole[0]), (2, 1), "earlier releases read only format 1");
+    assert_eq!((patched[0], whole[0]), (2, 1), "only a chunk with patches has format 2");
     assert!(patched.len() < whole.len() / 20);
     let half = mvcc.size_bytes() / 2;
     for (importer, chunk, stored) in [

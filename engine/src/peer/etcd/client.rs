@@ -224,11 +224,12 @@ impl Network {
             run: None,
             is_intact: true,
             entry_bytes_max: 0,
-            claim: Some(Claim { origin: Origin::Conversion(Term(0)), ..Claim::default() }),
+            claim: Claim { origin: Origin::Conversion(Term(0)), ..Claim::default() },
             members,
             has_met_etcd: Some(true),
             in_doubt: None,
             is_proxied: is_ringbolt(&head),
+            is_outdated: false,
         })
     }
 }

@@ -18,12 +18,13 @@ fn examples() -> Vec<Frame> {
     };
     let entries = vec![entry(1, 5000), entry(2, 3), entry(3, 5000)];
     let history = Some(History::new(7, Origin::Restore(8), Term(2)));
-    let claim = Some(Claim { history, held: 3, is_leader: true, ..Claim::default() });
+    let claim = Claim { history, held: 3, is_leader: true, ..Claim::default() };
     vec![
         Frame::Info(Info {
             in_doubt: None,
             is_proxied: false,
-            run: None,
+            is_outdated: false,
+            run: Some(7),
             has_met_etcd: None,
             identity,
             is_intact: true,
@@ -32,7 +33,7 @@ fn examples() -> Vec<Frame> {
             claim,
         }),
         Frame::Refusal(Refusal::Wiped, "text".into(), None),
-        Frame::Refusal(Refusal::Foreign, "text".into(), claim),
+        Frame::Refusal(Refusal::Foreign, "text".into(), Some(claim)),
         Frame::Status(Status {
             claim,
             disk: DiskHealth {
@@ -94,11 +95,11 @@ fn distinct_claim() -> Claim {
     }
 }
 
-/// The frames of a handshake and the status, with and without the fields that were added.
-fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
+/// The frames of a handshake, and the status.
+fn frames_with_claim() -> [Frame; 4] {
     let identity = Identity { cluster_id: ClusterId(1), member_id: MemberId(2) };
     let members = Members::of([Member::new(MemberId(2), vec!["http://a:1".into()])]);
-    let is_added = claim.is_some();
+    let claim = distinct_claim();
     let stall = std::time::Duration::from_millis(11);
     let disk = DiskHealth {
         stall,
@@ -108,7 +109,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
         ..DiskHealth::default()
     };
     let report =
-        Report { run: 1, term: 2, log_end: (3, 4), is_recovering: true, lacks_members: is_added };
+        Report { run: 1, term: 2, log_end: (3, 4), is_recovering: true, lacks_members: true };
     [
         Frame::Hello(Hello {
             sender: identity,
@@ -119,16 +120,17 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             is_blank: true,
             is_snapshot: false,
             claim,
-            to_name: if is_added { "c" } else { "" }.into(),
-            link_id: is_added.then_some(6),
-            peer_urls: None,
-            advertised: None,
-            mixes_modes: false,
+            to_name: "c".into(),
+            link_id: 6,
+            peer_urls: vec!["u".into()],
+            advertised: vec!["v".into()],
+            is_outdated: false,
         }),
         Frame::Info(Info {
             in_doubt: None,
             is_proxied: false,
-            run: None,
+            is_outdated: false,
+            run: Some(7),
             has_met_etcd: None,
             identity,
             is_intact: true,
@@ -136,7 +138,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             members,
             claim,
         }),
-        Frame::Refusal(Refusal::Wiped, "text".into(), claim),
+        Frame::Refusal(Refusal::Wiped, "text".into(), Some(claim)),
         Frame::Status(Status {
             write_time: std::time::Duration::ZERO,
             is_short_of_memory: false,
@@ -151,7 +153,7 @@ fn frames_with(claim: Option<Claim>) -> [Frame; 4] {
             format_level: 3,
             version: "3.7.0".into(),
             claim,
-            disk: if is_added { disk } else { DiskHealth::default() },
+            disk,
         }),
     ]
 }
@@ -167,7 +169,9 @@ fn frames_without_claim() -> Vec<Frame> {
         compacted: Revision(5),
     };
     vec![
+        Frame::Refusal(Refusal::Wiped, "text".into(), None),
         Frame::Query(false),
+        Frame::Query(true),
         Frame::Raft(Message {
             term: 9,
             index: 2,
@@ -180,7 +184,7 @@ fn frames_without_claim() -> Vec<Frame> {
             entries: vec![entry(3, EntryKind::Command), entry(4, EntryKind::Membership)],
             ..Message::default()
         }),
-        Frame::Echo(1, None),
+        Frame::Echo(1, WallTime(6)),
         Frame::Members(Members::of([Member::new(MemberId(2), vec!["unix://b".into()])])),
         Frame::Forward(2, vec![(1, "a".into()), (3, "b".into())]),
         Frame::Rejected(4, Reason::LearnerNotReady),
@@ -198,10 +202,13 @@ fn frames_without_claim() -> Vec<Frame> {
 /// line of that file may only get longer.
 #[test]
 fn frames_match_golden_bytes() {
-    let frames = [None, Some(distinct_claim())].into_iter().flat_map(frames_with);
-    let [_, Frame::Info(info), ..] = frames_with(None) else { panic!("an info") };
-    let with_run = Frame::Info(Info { run: Some(7), ..info });
-    let frames: Vec<Frame> = frames.chain(frames_without_claim()).chain([with_run]).collect();
+    let [Frame::Hello(hello), Frame::Info(info), ..] = frames_with_claim() else { panic!() };
+    let (peer_urls, advertised) = (Vec::new(), Vec::new());
+    let shorter = [
+        Frame::Hello(Hello { is_snapshot: true, link_id: 0, peer_urls, advertised, ..hello }),
+        Frame::Info(Info { run: None, is_outdated: true, ..info }),
+    ];
+    let frames = frames_with_claim().into_iter().chain(shorter).chain(frames_without_claim());
     let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let (mut text, mut types) = (String::new(), std::collections::BTreeSet::new());
     for frame in frames {
@@ -233,39 +240,17 @@ fn codes_are_stable() {
     assert_eq!(REFUSALS.map(|refusal| refusal as u8), [0, 1, 2, 3, 4, 5, 6, 7, 8]);
 }
 
+/// The hellos of releases 0.1.0 to 0.4.0 end before the claim, the peer URLs, the advertised URLs
+/// and the last byte.
 #[test]
-fn the_clock_is_an_addition_to_an_echo() {
-    let echoes = [Frame::Echo(1, None), Frame::Echo(1, Some(WallTime(6)))];
-    let [old, new] = echoes.each_ref().map(|echo| encode(echo).concat().split_off(HEADER_BYTES));
-    assert_eq!(new, [&old[..], &6u64.to_le_bytes()].concat());
-    assert_eq!([decode(&old), decode(&new)], echoes.map(|echo| Ok(Some(echo))));
-}
-
-/// The link id comes after all fields that earlier releases know, and their hellos decode without
-/// one.
-#[test]
-fn a_link_id_is_an_addition_to_a_hello() {
-    let hello = |link_id| {
-        Frame::Hello(Hello {
-            sender: Identity { cluster_id: ClusterId(1), member_id: MemberId(2) },
-            to: MemberId(3),
-            run: 4,
-            mode: Mode::Safe,
-            members_version: 5,
-            is_blank: false,
-            is_snapshot: false,
-            claim: Some(Claim::default()),
-            to_name: "c".into(),
-            link_id,
-            peer_urls: None,
-            advertised: None,
-            mixes_modes: false,
-        })
-    };
-    let [old, new] = [None, Some(6)].map(|id| encode(&hello(id)).concat().split_off(HEADER_BYTES));
-    assert_eq!(new, [&old[..], &6u64.to_le_bytes()].concat());
-    assert_eq!(decode(&old), Ok(Some(hello(None))));
-    assert_eq!(decode(&new), Ok(Some(hello(Some(6)))));
+fn a_shorter_hello_is_of_an_outdated_release() {
+    let [hello, ..] = frames_with_claim();
+    let body = encode(&hello).concat().split_off(HEADER_BYTES);
+    for size in [44, body.len() - 19, body.len() - 10, body.len() - 1] {
+        let Ok(Some(Frame::Hello(hello))) = decode(&body[..size]) else { panic!("{size} bytes") };
+        assert!(hello.is_outdated, "{size} bytes");
+        assert_eq!((hello.sender.member_id, hello.to), (MemberId(2), MemberId(3)));
+    }
 }
 
 #[test]
@@ -283,27 +268,7 @@ fn the_fields_of_the_shortcuts_are_additions() {
     }
 }
 
-#[test]
-fn peer_urls_mixed_modes_and_the_question_for_the_run_are_additions() {
-    let [Frame::Hello(hello), ..] = frames_with(Some(distinct_claim())) else { panic!("a hello") };
-    let with = |urls| Frame::Hello(Hello { peer_urls: urls, ..hello.clone() });
-    let telling = Hello { peer_urls: Some(vec![]), advertised: Some(vec![]), ..hello.clone() };
-    let mixing = Hello { mixes_modes: true, ..telling.clone() };
-    for (old, new, added) in [
-        (with(None), with(Some(vec![])), &[0; 4][..]),
-        (with(None), with(Some(vec!["u".into()])), &[1, 0, 0, 0, 1, 0, 0, 0, b'u']),
-        (with(Some(vec![])), Frame::Hello(telling.clone()), &[0; 4]),
-        (Frame::Hello(telling), Frame::Hello(mixing), &[1]),
-        (Frame::Query(false), Frame::Query(true), &[0; 8]),
-    ] {
-        let body = |frame| encode(frame).concat().split_off(HEADER_BYTES);
-        assert_eq!(body(&new), [&body(&old), added].concat());
-        assert_eq!(decode(&body(&new)), Ok(Some(new.clone())));
-    }
-}
-
-/// The checkpoint phase is appended to a status, so an earlier release reads the same status as
-/// without it.
+/// The checkpoint phase is appended to a status, and left out while it is idle.
 #[test]
 fn the_checkpoint_phase_is_an_addition_to_a_status() {
     for (has_met_etcd, phase, added) in [
@@ -312,8 +277,7 @@ fn the_checkpoint_phase_is_an_addition_to_a_status() {
     ] {
         let [old, new] = [CheckpointPhase::Idle, phase].map(|checkpoint| {
             let disk = DiskHealth { checkpoint, ..DiskHealth::default() };
-            let claim = Some(Claim::default());
-            Frame::Status(Status { claim, disk, has_met_etcd, ..Status::default() })
+            Frame::Status(Status { disk, has_met_etcd, ..Status::default() })
         });
         let [before, body] = [&old, &new].map(|it| encode(it).concat().split_off(HEADER_BYTES));
         assert_eq!(body, [&before, added].concat());

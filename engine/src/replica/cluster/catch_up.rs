@@ -22,7 +22,7 @@ use crate::peer::frame::{Frame, Room};
 use crate::peer::{Connection, Protocol};
 use crate::replica::turn::Core;
 use crate::replica::{Observation, Replica, sleep_while};
-use crate::state::{PATCH_FORMAT_LEVEL, Pin, State};
+use crate::state::{Pin, State};
 use crate::store::checkpoint_files::header_of;
 use crate::types::{MemberId, RaftIndex};
 
@@ -150,7 +150,7 @@ impl Replica {
         let pin = pin_for(peer, &self.state(), self.io.now());
         let (mut frame, metadata, mut cursor) = {
             let state = self.state.borrow();
-            let cursor = ExportCursor::new(&state.mvcc, snapshot_form(&state));
+            let cursor = ExportCursor::new(&state.mvcc, ExportForm::Patched);
             let (header, size) = (header_of(self.identity, &state), snapshot_bytes(&state));
             (Frame::SnapshotStart(term, header, Some(size)), state.metadata(), cursor)
         };
@@ -198,11 +198,6 @@ pub(super) fn check_pin(pin: &Pin, now: MonoTime) -> Result<(), String> {
     pin.is_live().then_some(()).ok_or_else(|| "writes need the room that the snapshot holds".into())
 }
 
-/// A snapshot has patches once every member can read them.
-fn snapshot_form(state: &State) -> ExportForm {
-    if state.format_level >= PATCH_FORMAT_LEVEL { ExportForm::Patched } else { ExportForm::Whole }
-}
-
 fn snapshot_bytes(state: &State) -> u64 {
-    state.export_bytes(snapshot_form(state))
+    state.export_bytes(ExportForm::Patched)
 }

@@ -11,11 +11,12 @@ use std::rc::Rc;
 use crate::replica::open::major_minor;
 use crate::replica::proposals::Source;
 use crate::replica::{Replica, wait_for_result};
-use crate::state::{Command, FORMAT_LEVEL, HISTORY_FORMAT_LEVEL, Member, MemberChange, Origin};
+use crate::state::{Command, FORMAT_LEVEL, MemberChange};
 use crate::types::Term;
 
-/// Every release that can have peers has at least this format level.
-const PEER_FORMAT_LEVEL_MIN: u32 = 2;
+/// The format level of release 0.5.0, the oldest that gets a link. It is assumed for a peer that
+/// has not reported its level.
+const PEER_FORMAT_LEVEL_MIN: u32 = 5;
 
 impl Replica {
     pub(in crate::replica) async fn perform_duties(self: Rc<Self>) {
@@ -59,31 +60,13 @@ impl Replica {
             return Some(fence);
         }
         let level_of = |id| self.cluster.peer_status(id, |status| status.format_level);
-        // Guess the level of a peer without a status. A member that has never started does not hold
-        // the others back: it will have to run a release this new. Of one that has started, in a
-        // history that has an id, only the level of history ids is certain.
-        let file = self.cluster.record.get();
-        let is_new = file.origin != Origin::Upgrade && !state.is_established();
-        let assumed = |id| {
-            let may_be_old = !is_new && members.get(id).is_some_and(Member::has_published);
-            match file.history {
-                _ if self.cluster.histories.borrow().is_earlier_release(id) => {
-                    PEER_FORMAT_LEVEL_MIN
-                }
-                None if may_be_old => PEER_FORMAT_LEVEL_MIN,
-                Some(_) if may_be_old => HISTORY_FORMAT_LEVEL,
-                _ => FORMAT_LEVEL,
-            }
-        };
-        let levels = peers.iter().map(|id| level_of(*id).unwrap_or(assumed(*id)));
+        let levels = peers.iter().map(|id| level_of(*id).unwrap_or(PEER_FORMAT_LEVEL_MIN));
         let level = levels.fold(FORMAT_LEVEL, u32::min);
         if level > state.format_level {
             return Some(Command::FormatLevel(level));
         }
         // The history id is committed before the cluster version, and so before every client write.
-        if state.format_level >= HISTORY_FORMAT_LEVEL
-            && let Some(history) = self.history_to_propose()
-        {
+        if let Some(history) = self.history_to_propose() {
             return Some(Command::History { history, fenced: state.fenced });
         }
         // A member that has not been heard from keeps the version where it is.

@@ -166,7 +166,7 @@ impl Replica {
             return;
         }
         let (network, version) = (&self.cluster.network, self.members().version);
-        network.reply(from, status.report.run, &Frame::Echo(status.sent_ns, Some(self.io.wall())));
+        network.reply(from, status.report.run, &Frame::Echo(status.sent_ns, self.io.wall()));
         if status.has_met_etcd == Some(true) {
             self.on_etcd_met();
         }
@@ -266,7 +266,7 @@ impl Replica {
             sent_ns: self.io.now().0,
             format_level: FORMAT_LEVEL,
             version: self.config.cluster_version(),
-            claim: Some(self.claim(core)),
+            claim: self.claim(core),
             disk: self.cluster.health.told(),
             write_time: core.write_times.median(),
             has_met_etcd: self.has_met_etcd(),

@@ -172,15 +172,11 @@ impl Cluster {
         io: &Io,
         id: MemberId,
         asked: MonoTime,
-        peer: Option<WallTime>,
+        peer: WallTime,
         is_default: bool,
     ) {
         let mut peers = self.peers.borrow_mut();
         let Some(clock) = peers.get_mut(&id).map(|it| &mut it.clock) else { return };
-        let Some(peer) = peer else {
-            *clock = clocks::PeerClock::default();
-            return;
-        };
         let reading = clocks::Reading { asked, peer, own: io.wall(), now: io.now() };
         let Some(drift_s) = clock.observe(reading).filter(|_| is_default) else { return };
         let direction = if drift_s > 0.0 { "ahead of" } else { "behind" };

@@ -33,7 +33,7 @@ use crate::types::MemberId;
 #[derive(Default)]
 pub(in crate::replica) struct Histories {
     /// The process id and the latest claim of each peer that has been linked.
-    claims: BTreeMap<MemberId, (u64, Option<Claim>)>,
+    claims: BTreeMap<MemberId, (u64, Claim)>,
     /// For each peer, the index held by another of its processes that was refused as a copy. The
     /// peer must not have less, until it starts a recovery.
     outrun: BTreeMap<MemberId, u64>,
@@ -80,6 +80,8 @@ pub(super) enum Judgement {
     CountedElsewhere {
         is_foreign: bool,
     },
+    /// The peer's release is too old for a link, so its history and its log are not compared.
+    Outdated,
     /// The peer is of another history, fork or cluster.
     Foreign,
     /// The peer has lost all of its data.
@@ -116,7 +118,7 @@ impl Histories {
 
     /// Decides on a peer's hello (HI1, HI4).
     pub(super) fn judge(&mut self, own: &Facts<'_>, hello: &Hello) -> Judgement {
-        let claim = hello.claim.unwrap_or_default();
+        let claim = hello.claim;
         let is_own_cluster = hello.sender.cluster_id == own.file.identity.cluster_id;
         let is_foreign = !is_own_cluster || differ(&own.claim, &claim, own.is_contradicted);
         let parent = Origin::Force(claim.history.map(|history| history.id).unwrap_or_default());
@@ -125,11 +127,13 @@ impl Histories {
             Judgement::Removed { is_foreign }
         } else if is_counted_elsewhere(own, hello, is_foreign) {
             Judgement::CountedElsewhere { is_foreign }
+        } else if hello.is_outdated {
+            Judgement::Outdated
         } else if is_foreign {
             Judgement::Foreign
         } else if is_wiped(own, hello) {
             Judgement::Wiped
-        } else if hello.claim.is_some() && self.has_gone_back(own, hello, &claim) {
+        } else if self.has_gone_back(own, hello, &claim) {
             Judgement::WentBack
         } else {
             Judgement::Agrees
@@ -153,7 +157,7 @@ impl Histories {
         // Without an earlier claim, compare only in a mixed cluster, where the peer may have run
         // etcd until now.
         if earlier.map_or(own.file.is_mixed(), |(run, _)| run != hello.run) {
-            let Claim { applied, held, .. } = earlier.and_then(|it| it.1).unwrap_or_default();
+            let Claim { applied, held, .. } = earlier.unwrap_or_default().1;
             let held = (if applied.index.0 <= held { applied.term.0 } else { 0 }, held);
             // Ignore `matched` if the peer has a later term, whose leader may have replaced those
             // entries.
@@ -173,12 +177,12 @@ impl Histories {
     }
 
     /// Records the claim of a linked peer that agrees with this member.
-    pub(super) fn admit(&mut self, peer: MemberId, run: u64, claim: Option<Claim>) {
+    pub(super) fn admit(&mut self, peer: MemberId, run: u64, claim: Claim) {
         self.claims.insert(peer, (run, claim));
-        if claim.is_some_and(|claim| claim.is_recovering) {
+        if claim.is_recovering {
             self.outrun.remove(&peer);
         }
-        if claim.is_some_and(|claim| claim.held >= self.committed_at_start) {
+        if claim.held >= self.committed_at_start {
             self.short_voters.remove(&peer);
         }
     }
@@ -196,7 +200,7 @@ impl Histories {
     /// HI2: whether `peer` may lead a member of `history`, or ask for its vote.
     pub(super) fn may_lead(&self, peer: MemberId, history: Option<History>) -> bool {
         self.claims.get(&peer).is_some_and(|(_, claim)| {
-            history.is_none_or(|history| claim.unwrap_or_default().may_lead(history))
+            history.is_none_or(|history| claim.may_lead(history))
                 || planted::is(Planted::HistoryNotChecked)
         })
     }
@@ -207,14 +211,9 @@ impl Histories {
         self.claims.get(&peer).map(|(run, _)| *run)
     }
 
-    /// Whether `peer` has been linked as a release without history ids.
-    pub(in crate::replica) fn is_earlier_release(&self, peer: MemberId) -> bool {
-        matches!(self.claims.get(&peer), Some((_, None)))
-    }
-
     /// Whether some peer has taken writes under a release without history ids.
     pub(super) fn has_upgraded_peer(&self) -> bool {
-        self.claims.values().any(|(_, claim)| claim.unwrap_or_default().origin == Origin::Upgrade)
+        self.claims.values().any(|(_, claim)| claim.origin == Origin::Upgrade)
     }
 
     /// Forgets the peers that are neither members nor linked.
@@ -281,13 +280,13 @@ pub(super) fn history_to_adopt(own: &Claim, other: &Claim) -> Option<History> {
 /// its attributes only after it has applied the history's id, unless it was converted or upgraded,
 /// so it cannot lack that id otherwise.
 fn is_wiped(own: &Facts<'_>, hello: &Hello) -> bool {
-    let has_begun_anew = |(claim, history): (Claim, History)| {
-        matches!(claim.origin, Origin::Founding | Origin::Restore(_))
-            && !claim.holds(history)
-            && !claim.is_recovering
+    let has_begun_anew = |history| {
+        matches!(hello.claim.origin, Origin::Founding | Origin::Restore(_))
+            && !hello.claim.holds(history)
+            && !hello.claim.is_recovering
     };
     own.file.members.get(hello.sender.member_id).is_some_and(Member::has_published)
-        && (hello.is_blank || hello.claim.zip(own.claim.history).is_some_and(has_begun_anew))
+        && (hello.is_blank || own.claim.history.is_some_and(has_begun_anew))
 }
 
 /// Whether this sole voter is really a member of the peer's cluster that has started alone. The
@@ -302,15 +301,13 @@ fn is_counted_elsewhere(own: &Facts<'_>, hello: &Hello, is_foreign: bool) -> boo
     let is_meant = signs.into_iter().filter(|holds| *holds).count() >= 2;
     let is_stranger = own.file.members.get(hello.sender.member_id).is_none();
     let is_new = origin == Origin::Founding && history.is_none();
-    let has_say = match hello.claim {
-        Some(claim) if is_new => {
-            is_stranger
-                && (claim.has_applied_members || matches!(claim.origin, Origin::Conversion(_)))
-        }
-        Some(claim) => is_foreign && claim.is_leader,
-        None => is_stranger && !hello.is_blank && origin == Origin::Founding,
+    let claim = hello.claim;
+    let has_say = if is_new {
+        is_stranger && (claim.has_applied_members || matches!(claim.origin, Origin::Conversion(_)))
+    } else {
+        is_foreign && claim.is_leader
     };
-    let is_old_copy = hello.claim.zip(history).is_some_and(|(it, own)| it.holds(own));
+    let is_old_copy = history.is_some_and(|own| claim.holds(own));
     own.file.is_sole_voter() && (origin == Origin::Founding || is_old_copy) && is_meant && has_say
 }
 

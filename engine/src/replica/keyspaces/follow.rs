@@ -34,24 +34,12 @@ impl Follower<'_> {
     pub(super) fn awaited_fence(&self) -> Option<Revision> {
         let record = self.reference.record(self.name);
         let is_recorded = record.is_served() && self.wanted().is_none();
-        (!is_recorded && self.reference.can_record).then(|| record.fence())
+        (!is_recorded).then(|| record.fence())
     }
 
     /// Builds this keyspace's report to `default`.
-    pub(super) fn report(
-        &self,
-        group: Group,
-        problem: Option<&'static str>,
-        is_sole_voter: bool,
-    ) -> Report {
-        // If `default` cannot record keyspaces yet, a member founds a keyspace before the others
-        // are configured with it. That must not make the process unready.
-        let is_new = !self.reference.record(self.name).is_served()
-            && !is_sole_voter
-            && !self.reference.can_record
-            && !self.members.iter().any(Member::has_published);
-        let problem = problem.filter(|_| !is_new);
-        Report { wanted: self.wanted(), problem, is_new, group: Some(group) }
+    pub(super) fn report(&self, group: Group, problem: Option<&'static str>) -> Report {
+        Report { wanted: self.wanted(), problem, is_new: false, group: Some(group) }
     }
 
     /// The next change that this keyspace's record in `default` needs. `Serve` comes first, because
@@ -141,7 +129,6 @@ mod tests {
                 members: default.clone(),
                 keyspaces: Keyspaces::default(),
                 is_current: true,
-                can_record: true,
                 history: None,
                 standing: Standing::Member,
             });

@@ -71,7 +71,7 @@ impl Replica {
         if self.follows_default() {
             let Some(follower) = self.as_follower() else { return };
             let group = self.group(|id| follower.counterpart(id));
-            let report = follower.report(group, self.problem(), self.view.get().sole_voter);
+            let report = follower.report(group, self.problem());
             return self.cluster.network.post_report(report);
         }
         let (network, state) = (&self.cluster.network, self.state.borrow());
@@ -83,8 +83,7 @@ impl Replica {
                 member_id: self.identity.member_id,
                 members: self.members().clone(),
                 keyspaces: state.keyspaces.clone(),
-                is_current: self.lifecycle.check().is_ok(),
-                can_record: state.history.is_some(),
+                is_current: self.lifecycle.check().is_ok() && state.history.is_some(),
                 history: self.cluster.record.get().history.map(|history| history.id),
                 standing: network.standing.get(),
             });

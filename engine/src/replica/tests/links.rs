@@ -164,8 +164,8 @@ fn the_renewals_of_all_streams_are_bounded() {
     });
 }
 
-/// A leader of an earlier release sends its late responses to whichever process of the follower is
-/// linked. After a restart, they must match none of the new requests.
+/// A leader sends no late response to a follower that has restarted. Even if it did, the response
+/// would match none of the new requests.
 #[test]
 fn responses_to_an_earlier_run_match_no_request() {
     let mut cluster = Cluster::new(Mode::Safe);

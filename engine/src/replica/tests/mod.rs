@@ -22,6 +22,7 @@ mod memory;
 mod memory_limit;
 mod modes;
 mod offline;
+mod outdated;
 mod page_cache;
 mod preload;
 mod readers;

@@ -42,12 +42,12 @@ fn hello(from: u64, claim: Claim) -> Hello {
         members_version: 0,
         is_blank: false,
         is_snapshot: false,
-        claim: Some(claim),
+        claim,
         to_name: "m1".into(),
-        link_id: None,
-        peer_urls: None,
-        advertised: None,
-        mixes_modes: false,
+        link_id: 6,
+        peer_urls: vec!["url".into()],
+        advertised: Vec::new(),
+        is_outdated: false,
     }
 }
 
@@ -55,7 +55,7 @@ fn hello(from: u64, claim: Claim) -> Hello {
 /// and member 4 was removed.
 #[test]
 fn a_peer_is_judged_by_its_history_and_its_log() {
-    use Judgement::{Agrees, Foreign, Removed, WentBack, Wiped};
+    use Judgement::{Agrees, Foreign, Outdated, Removed, WentBack, Wiped};
     let mut file = file_of(&[1, 2, 3]);
     file.members.mark_removed(MemberId(4));
     let own = facts(&file);
@@ -77,10 +77,12 @@ fn a_peer_is_judged_by_its_history_and_its_log() {
         (own, hello(4, claim(8, 50)), Removed { is_foreign: false }),
         (Facts { claim: forced, ..own }, hello(4, claim(8, 50)), Removed { is_foreign: true }),
         (own, hello(4, claim(9, 50)), Foreign),
+        (own, Hello { is_outdated: true, ..hello(2, claim(9, 50)) }, Outdated),
+        (own, Hello { is_outdated: true, ..hello(2, claim(8, 49)) }, Outdated),
     ];
     for (row, (own, hello, expected)) in rows.into_iter().enumerate() {
         let mut histories = Histories::default();
-        histories.admit(MemberId(2), 10, Some(claim(8, 50)));
+        histories.admit(MemberId(2), 10, claim(8, 50));
         assert_eq!(histories.judge(&own, &hello), expected, "row {row}");
     }
 }
@@ -105,7 +107,7 @@ fn only_a_quorum_of_the_old_voters_that_is_still_short_has_gone_back() {
                 Judgement::Agrees
             );
         }
-        histories.admit(MemberId(2), 20, Some(claim(8, if has_caught_up { 100 } else { 99 })));
+        histories.admit(MemberId(2), 20, claim(8, if has_caught_up { 100 } else { 99 }));
         assert_eq!(histories.judge(&facts(&file), &hello(third, claim(8, 0))), expected, "{third}");
     }
 }

@@ -57,7 +57,7 @@ impl Replica {
     /// on a conflict.
     pub(in crate::replica) fn judge(&self, hello: &Hello) -> Verdict {
         let (core, peer) = (self.core.borrow(), hello.sender.member_id);
-        let (own, claim) = (self.claim(&core), hello.claim.unwrap_or_default());
+        let (own, claim) = (self.claim(&core), hello.claim);
         let judgement = {
             let with_term = |index| (core.node.term_at(index).unwrap_or(0), index);
             let facts = Facts {
@@ -80,8 +80,10 @@ impl Replica {
             Err((Refusal::Foreign, self.on_conflict(peer, &own, Some(&claim))))
         };
         match judgement {
-            // A removed peer passes here, because the handshake itself tells it of its removal.
-            Judgement::Agrees | Judgement::Removed { is_foreign: false } => Ok(()),
+            // The handshake itself refuses an outdated or a removed peer.
+            Judgement::Agrees | Judgement::Outdated | Judgement::Removed { is_foreign: false } => {
+                Ok(())
+            }
             Judgement::Removed { is_foreign: true } => {
                 self.report_conflict(peer, &own, Some(&claim));
                 Ok(())
@@ -165,17 +167,16 @@ impl Replica {
         core: &Core,
         peer: MemberId,
         run: u64,
-        claim: Option<Claim>,
+        theirs: Claim,
     ) -> bool {
-        let (histories, own, theirs) =
-            (&self.cluster.histories, self.claim(core), claim.unwrap_or_default());
+        let (histories, own) = (&self.cluster.histories, self.claim(core));
         if differ(&own, &theirs, self.state.borrow().contradicts(theirs.applied)) {
             histories.borrow_mut().expel(peer);
             let error = self.on_conflict(peer, &own, Some(&theirs));
             self.cluster.network.disconnect(peer, LinkEnd::Rejected, &error);
             return false;
         }
-        histories.borrow_mut().admit(peer, run, claim);
+        histories.borrow_mut().admit(peer, run, theirs);
         if core.node.has_diverged() {
             self.give_way_to(&own, &theirs);
         }

@@ -4,7 +4,6 @@
 use bytes::Bytes;
 use ringbolt_engine::auth::{AuthChange, Principal, decode_hash};
 use ringbolt_engine::replica::Mode;
-use ringbolt_engine::{Error, Reason};
 use ringbolt_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthEnableResponse, AuthRoleAddRequest,
     AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, AuthRoleRevokePermissionRequest,
@@ -23,9 +22,6 @@ use crate::log;
 use crate::rpc::Call;
 use crate::rpc::error;
 
-const MEMBER_TOO_OLD: &str = "ringbolt: users and roles need a release that has them on every \
-                              member; upgrade or start the other members";
-
 /// Handles every method that changes the auth store. Their responses all have only a header, so
 /// `AuthEnableResponse` serves for all of them.
 pub(super) async fn change(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthEnableResponse> {
@@ -35,13 +31,9 @@ pub(super) async fn change(keyspace: &Keyspace, call: &mut Call) -> Unary<AuthEn
     let (user, role) = names(&change);
     let _charge = keyspace.charge(2 * user.iter().chain(&role).map(|it| it.len()).sum::<usize>());
     let principal = access::check_call(keyspace, call, |_, _| Ok(())).await?;
-    match propose(keyspace, call, principal.clone(), change.clone()).await? {
-        Ok(_) => log_change(keyspace, call, &principal, &change),
-        Err(Error::Refuse(Reason::NotCapable)) => {
-            return Err(Status::new(Code::FailedPrecondition, MEMBER_TOO_OLD));
-        }
-        Err(other) => return Err(error::status(&other)),
-    }
+    let outcome = propose(keyspace, call, principal.clone(), change.clone()).await?;
+    outcome.map_err(|error| error::status(&error))?;
+    log_change(keyspace, call, &principal, &change);
     if matches!(change, AuthChange::Enable | AuthChange::Disable) {
         loss::record(keyspace, change == AuthChange::Enable).await;
     }

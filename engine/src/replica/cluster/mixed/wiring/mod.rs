@@ -149,7 +149,7 @@ impl Replica {
                     let asked = replica.io.now();
                     if let Some(clock) = read_clock(&replica.cluster.network, id).await {
                         let (io, is_default) = (&replica.io, !replica.follows_default());
-                        replica.cluster.compare_clock(io, id, asked, Some(clock), is_default);
+                        replica.cluster.compare_clock(io, id, asked, clock, is_default);
                     }
                 }
             }
