@@ -17,7 +17,7 @@ use ringbolt_proto::etcdserverpb::{
     request_op::Request, watch_request::RequestUnion,
 };
 use ringbolt_proto::method::Name;
-use ringbolt_proto::ringboltpb::{FullResponse, LogRequest, LogResponse};
+use ringbolt_proto::ringboltpb::{FullRequest, FullResponse, LogRequest, LogResponse};
 use ringbolt_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest};
 use rustix::process::Signal;
 
@@ -245,10 +245,11 @@ fn a_member_that_lags_behind_auth_enable_serves_no_stranger() {
     let create = WatchCreateRequest { key: "k".into(), start_revision: 1, ..Default::default() };
     let watch = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let update = vec!["unix://moved.sock".to_owned()];
-    let after = lagging.call::<FullResponse>(Name::BackupFull, &()).position;
+    let full = FullRequest { reader: 0, takes_patches: true };
+    let after = lagging.call::<FullResponse>(Name::BackupFull, &full).position;
     let log = LogRequest { after, ..Default::default() }.encode_to_vec();
     let requests = [
-        (Name::BackupFull, Vec::new()),
+        (Name::BackupFull, full.encode_to_vec()),
         (Name::BackupLog, log.clone()),
         (Name::MemberUpdate, MemberUpdateRequest { id: 7, peer_ur_ls: update }.encode_to_vec()),
         (Name::MemberList, MemberListRequest { linearizable: true }.encode_to_vec()),

@@ -48,8 +48,11 @@ async fn send_state(
     request: FullRequest,
     call: &mut Call,
 ) -> Result<(), Status> {
-    let replica = &keyspace.replica;
-    let form = if request.takes_patches { ExportForm::Patched } else { ExportForm::Whole };
+    if !request.takes_patches {
+        let text = "ringbolt: this backup runner is too old; upgrade ringbolt-admin and restart it";
+        return Err(Status::new(Code::FailedPrecondition, text));
+    }
+    let (replica, form) = (&keyspace.replica, ExportForm::Patched);
     let source = describe(keyspace, catch_up(keyspace).await);
     let source = Source { size: replica.state().export_bytes(form), ..source };
     if !source.is_current {

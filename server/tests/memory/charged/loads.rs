@@ -10,7 +10,7 @@ use ringbolt_proto::etcdserverpb::{
     WatchCreateRequest, WatchRequest,
 };
 use ringbolt_proto::method::{Method, Mode, Name};
-use ringbolt_proto::ringboltpb::{FullResponse, LogRequest};
+use ringbolt_proto::ringboltpb::{FullRequest, FullResponse, LogRequest};
 use ringbolt_proto::v3electionpb::LeaderRequest;
 use ringbolt_proto::v3lockpb::LockRequest;
 
@@ -21,6 +21,8 @@ use super::stores::{
 };
 use crate::memory::load::op;
 use crate::support::{Call, Server};
+
+const FULL_BACKUP: FullRequest = FullRequest { reader: 0, takes_patches: true };
 
 /// Calls that are all sent at once.
 #[derive(Clone)]
@@ -180,7 +182,8 @@ fn special(base: &Load) -> Vec<Load> {
         Name::UserGet => medium(AuthUserGetRequest { name: name(0) }.encode_to_vec(), users::<25>),
         Name::RoleGet => medium(AuthRoleGetRequest { role: name(0) }.encode_to_vec(), users::<25>),
         Name::Snapshot | Name::BackupFull => {
-            let export = Load { calls: 250, ..base.returning(LARGE_BYTES, &()) };
+            // `Snapshot` ignores the fields of this request.
+            let export = Load { calls: 250, ..base.returning(LARGE_BYTES, &FULL_BACKUP) };
             vec![export.on("a store of patches", similar::<200, 20_000>)]
         }
         Name::BackupLog => log_readers(base),
@@ -229,7 +232,7 @@ fn waiters(base: &Load) -> Vec<Load> {
 
 /// Asks for all entries that follow the present one.
 fn log_request(server: &Server) -> Vec<u8> {
-    let FullResponse { position, .. } = server.call(Name::BackupFull, &());
+    let FullResponse { position, .. } = server.call(Name::BackupFull, &FULL_BACKUP);
     LogRequest { after: position, ..LogRequest::default() }.encode_to_vec()
 }
 

@@ -46,9 +46,8 @@ impl Warnings {
             log::info("reading from a member", fields);
         }
         if !source.keeps_log && !std::mem::replace(&mut self.memory_mode, true) {
-            let text = "the keyspace is in memory mode, or mixed under release 0.2.0, so it has \
-                        no log; taking only full backups, and /healthz fails unless --max-lag \
-                        is at least their interval";
+            let text = "the keyspace is in memory mode, so it has no log; taking only full \
+                        backups, and /healthz fails unless --max-lag is at least their interval";
             log::warn(text, fields());
         }
         if source.has_corrupt_alarm && is_due(&self.corrupt_alarm, "corrupt") {
