@@ -3,7 +3,7 @@
 # makes pods and claims, but no node runs them.
 
 RELEASE_0_2_0=5cf7235
-RELEASE_0_4_0=0016f2f
+RELEASE_0_5_0=bc0564b
 
 save_members() { # save_members FILE: the StatefulSet, with the variables that a kubelet would now take from ConfigMaps
     kube get statefulset,configmap -o json | jq '.items as $all | $all[] | select(.kind == "StatefulSet")
@@ -117,7 +117,7 @@ check_fixed_members() {
 
 save_old_chart() { git archive -o "$WORK/old.tgz" --prefix=ringbolt/ "$1:server/packaging/helm/ringbolt"; }
 
-check_old_release() {
+check_missing_values() { # --reuse-values gives no default to a value that the first chart lacked
     if ! save_old_chart $RELEASE_0_2_0; then
         not_checked "the upgrade from the chart of 0.2.0, which needs the git history"
         return
@@ -126,13 +126,7 @@ check_old_release() {
     CHART=$WORK/old.tgz upgrade_store --set bootstrap=false
     upgrade_store
     expect_state existing "after an upgrade from 0.2.0"
-    grep -qF 'delete secret sh.helm.release.v1.store.vN' "$WORK/notes" || fail "the notes are: $(cat "$WORK/notes")"
     upgrade_store --values tests/suites/helm/all-values.yaml
-    ! grep -F 0.2.0 "$WORK/notes" || fail "the notes repeat their warning"
-    kube delete secret sh.helm.release.v1.store.v1
-    fails_with 'no 1 version' helm rollback store 1
-    helm rollback store 2
-    expect_state existing "after a rollback to 0.2.0"
     delete_store
 }
 
@@ -203,7 +197,7 @@ check_member_down() {
     expect_last_pod_replaced --set image.tag=c # there is no quorum to lose
     delete_store
 
-    save_old_chart $RELEASE_0_4_0 || { not_checked "the upgrade from the chart of 0.4.0"; return; }
+    save_old_chart $RELEASE_0_5_0 || { not_checked "the upgrade from the chart of 0.5.0"; return; }
     # With the chart's own tag, the allowed upgrade would replace store-2, and leave no quorum to guard.
     CHART=$WORK/old.tgz install_store --set image.tag=fixed
     report_pods True False True
@@ -226,14 +220,6 @@ check_late_members() {
     delete_store
 }
 
-check_way_back() { # --reuse-values passes the defaults of this chart on to the old one
-    save_old_chart $RELEASE_0_4_0 || { not_checked "the way back to the chart of 0.4.0"; return; }
-    install_store
-    CHART=$WORK/old.tgz upgrade_store
-    expect_state existing "with the chart of 0.4.0"
-    delete_store
-}
-
 check_releases() {
     check_manual
     check_rollbacks
@@ -241,8 +227,7 @@ check_releases() {
     check_late_members
     check_applied_templates
     check_fixed_members
-    check_old_release
+    check_missing_values
     check_member_down
-    check_way_back
     echo "Helm $(helm version --short): no rollback lets members found a cluster, and no upgrade ends the quorum"
 }

@@ -8,7 +8,6 @@ bootstrap: false
 
 # While a member is down, the chart refuses an upgrade that would restart another member. To upgrade anyway,
 # set this to the Helm revision that the refusal names. It has no effect on any later upgrade.
-# It has no default, because --reuse-values would pass that on to the chart of 0.4.0, which refuses the value.
 # allowQuorumLossInRevision: 7
 
 image:
