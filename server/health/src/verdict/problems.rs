@@ -110,15 +110,6 @@ const PROBLEMS: [Problem; 11] = [
     },
 ];
 
-/// The gauge for each reason in release 0.4.0, which lacks `ringbolt_health_problem`. A value of 1
-/// or more shows the problem.
-const OLDER_GAUGES: [(&str, &str); 4] = [
-    ("directory_gone", "ringbolt_directory_gone"),
-    ("disk_stalled", "ringbolt_disk_stall_seconds"),
-    ("disk_full", "ringbolt_disk_full"),
-    ("recovering", "ringbolt_member_recovering"),
-];
-
 /// The causes for the problems that the member reports.
 pub fn of(member: &Member) -> Vec<Cause> {
     let is_full = member.metrics.series("ringbolt_fullness_ratio").any(|(_, ratio)| ratio >= 1.0);
@@ -151,14 +142,7 @@ pub fn keeps_from_writing(member: &Member) -> bool {
 }
 
 fn reported(member: &Member) -> impl Iterator<Item = &'static Problem> {
-    const NAME: &str = "ringbolt_health_problem";
-    let metrics = &member.metrics;
-    let reasons: Vec<&str> = if metrics.value(NAME).is_some() {
-        let series = metrics.series(NAME).filter(|(_, value)| *value > 0.0);
-        series.filter_map(|(labels, _)| labels.get("reason")).collect()
-    } else {
-        let gauges = OLDER_GAUGES.iter().filter(|(_, gauge)| metrics.value(gauge) >= Some(1.0));
-        gauges.map(|(reason, _)| *reason).collect()
-    };
+    let series = member.metrics.series("ringbolt_health_problem").filter(|(_, value)| *value > 0.0);
+    let reasons: Vec<&str> = series.filter_map(|(labels, _)| labels.get("reason")).collect();
     PROBLEMS.iter().filter(move |problem| reasons.contains(&problem.reason))
 }

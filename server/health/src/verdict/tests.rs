@@ -404,7 +404,6 @@ fn a_cluster_with_a_quorum_is_at_worst_degraded() {
     let no_space = |it: &mut Cluster| it.status(1).errors.push("memberID:2 alarm:NOSPACE ".into());
     let corrupt = |it: &mut Cluster| it.status(1).errors.push("memberID:3 alarm:CORRUPT ".into());
     let two_disks_hang = |it: &mut Cluster| (1..=2).for_each(|id| it.report(id, "disk_stalled"));
-    let older_release = |it: &mut Cluster| it.series.push((2, "ringbolt_disk_full 1".to_owned()));
     let lag = |it: &mut Cluster| {
         (1..=2).for_each(|id| it.status(id).raft_index = 9000);
         it.at(3).read = Read::Failed;
@@ -414,7 +413,7 @@ fn a_cluster_with_a_quorum_is_at_worst_degraded() {
         (corrupt, Degraded, "ok, ok, CORRUPT", "has a quorum, but writes fail"),
         (|it| it.report(3, "disk_stalled"), Degraded, "ok, ok, disk hangs", "cluster serves"),
         (two_disks_hang, Degraded, "disk hangs, disk hangs, ok", "but writes fail"),
-        (older_release, Degraded, "ok, disk full, ok", "m2 has a full disk"),
+        (|it| it.report(2, "disk_full"), Degraded, "ok, disk full, ok", "m2 has a full disk"),
         (|it| it.report(2, "recovering"), Degraded, "ok, recovering, ok", "does not vote"),
         (|it| it.report(1, "nearly_full"), Healthy, "nearly full, ok, ok", "at least 80 %"),
         (lag, Degraded, "ok, ok, far behind", "m3 is 9000 entries behind"),
