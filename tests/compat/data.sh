@@ -123,6 +123,8 @@ expect_on_all_members() { # expect_on_all_members HISTORY PRESENT: two directori
     done
 }
 
+has_history_id() { curl -fsS --unix-socket "$ROOT/sock" http://localhost/metrics | grep '^ringbolt_history_info'; }
+
 check_cluster() { # check_cluster DIRECTORY: all three members are opened together
     local expected=$1/expected PEER_URLS
     # shellcheck disable=SC2034 # read by peer_url
@@ -131,6 +133,7 @@ check_cluster() { # check_cluster DIRECTORY: all three members are opened togeth
     mv "$ROOT"/other{1,2} "$WORK"
     start_all_members "$1"
     expect_on_all_members "$expected" "$expected"
+    wait_for 60 "a history id, which release 0.1.0 lacked" has_history_id
     write_to_fixture "$expected"
     kill_server
     kill_others

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# What the suites share that upgrade from an older release. The steps under load need traffic.sh.
+# Builds the servers and the packages of earlier releases from the git history.
 
 # A release's tree stays here, so that its server and its package share one build.
 RELEASES=$PWD/target/releases
@@ -42,19 +42,4 @@ build_release() { # build_release COMMIT ADVICE PROGRAM...: the advice avoids th
     # Earlier releases make some lints errors, and today's compiler finds more than theirs did.
     env -C "$RELEASES/$1" CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false RUSTFLAGS=--cap-lints=allow \
         cargo build --quiet --locked --workspace --target-dir target "${programs[@]/#/--bin=}"
-}
-
-stop_under_load() { # stop_under_load N: the others go on
-    local rest
-    mapfile -t rest < <(others "$1")
-    stop_members "$1"
-    await_traffic "${rest[@]}"
-}
-
-expect_equal_hashes() { # under load, so at one revision
-    local revision n
-    revision=$(answer 1 get traffic -w fields | field Revision)
-    await_traffic 1 2 3
-    for n in 1 2 3; do answer $n endpoint hashkv --rev="$revision" -w fields | field Hash; done >"$WORK/hashes"
-    [ "$(uniq -c "$WORK/hashes" | awk '{ print $1 }')" = 3 ] || fail "HashKV differs: $(xargs <"$WORK/hashes")"
 }

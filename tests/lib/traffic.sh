@@ -20,6 +20,13 @@ await_traffic() { # await_traffic N...: every writer of these members makes five
     kill -0 "$TRAFFIC_PID" 2>/dev/null || fail "the traffic has ended with the error above"
 }
 
+stop_under_load() { # stop_under_load N: the others go on
+    local rest
+    mapfile -t rest < <(others "$1")
+    stop_members "$1"
+    await_traffic "${rest[@]}"
+}
+
 stop_traffic() {
     kill -TERM "$TRAFFIC_PID"
     wait "$TRAFFIC_PID" || fail "the traffic has ended with the error above"

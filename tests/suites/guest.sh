@@ -42,8 +42,7 @@ check_move() {
 
 check_upgrade() {
     send_to_guest /root "$WORK"/ringbolt_*.deb
-    run_steps upgrade upgrade_from_0.1.0 go_back_to_0.1.0 upgrade_from_0.2.0 go_back_to_0.2.0 \
-        upgrade_from_0.3.0 go_back_to_0.3.0 upgrade_from_0.4.0 go_back_to_0.4.0 \
+    run_steps upgrade upgrade_from_0.{1,2,3,4}.0 \
         upgrade_after_conversion_by_0.4.0 undo_conversion_by_0.4.0 \
         upgrade_without_quorum regain_quorum upgrade_after_old_move adopt_usual_paths
 }

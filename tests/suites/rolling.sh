@@ -1,33 +1,25 @@
 #!/usr/bin/env bash
-# Three members of a release are upgraded one at a time under load, with a second keyspace, and lose
-# no acknowledged write. A snapshot leads back to that release.
-#   rolling.sh [RELEASE...]   default: all
-#   0ca2a47   0.1.0: the cluster gets a history id, and its log patches, only after the last upgrade
-#   5cf7235   0.2.0: it keeps its id, and old and new members apply each other's patches;
-#             the members also go back one at a time, on the same directories
-#   adc0632   0.3.0: as 0.2.0
-#   0016f2f   0.4.0: as 0.2.0, and its members refuse an upgraded one that has another fsync mode
-#   bc0564b   0.5.0: as 0.2.0
-# A release is built from the git history, unless OLD_SERVER names the binary of the one RELEASE.
+# Upgrades of three members with a second keyspace, under load. No acknowledged write is lost.
+#   rolling.sh [PART]   default: both
+#   upgrade    from 0.5.0 one member at a time, and back to 0.5.0 on the same directories
+#   outdated   members of 0.4.0 get no link, and their directories open whole afterwards
+# The part's release is built from the git history, unless OLD_SERVER names its binary.
 # shellcheck disable=SC2034 # FLAGS is read by members.sh
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24780}
 source tests/suites/lib.sh
 need curl
 peers etcd
-if [ $# != 1 ]; then
-    [ -z "${OLD_SERVER:-}" ] || fail "name the release of OLD_SERVER, as in: bash $0 5cf7235"
-    [ $# != 0 ] || set -- 0ca2a47 5cf7235 adc0632 0016f2f bc0564b
-    for release in "$@"; do
-        echo "== from $release"
-        bash "$0" "$release"
-    done
+if [ $# = 0 ]; then
+    [ -z "${OLD_SERVER:-}" ] || fail "name the part for OLD_SERVER, as in: bash $0 upgrade"
+    bash "$0" upgrade
+    bash "$0" outdated
     exit
 fi
 case $1 in
-    0ca2a47) HAS_HISTORY=false ;;
-    5cf7235 | adc0632 | 0016f2f | bc0564b) HAS_HISTORY=true ;;
-    *) fail "no release $1; there are: 0ca2a47 5cf7235 adc0632 0016f2f bc0564b" ;;
+    upgrade) RELEASE=bc0564b ;;
+    outdated) RELEASE=0016f2f ;;
+    *) fail "no part $1; there are: upgrade outdated" ;;
 esac
 build_client
 source tests/lib/members.sh
@@ -35,129 +27,125 @@ source tests/lib/traffic.sh
 source tests/lib/releases.sh
 source tests/suites/cluster/recovery.sh
 
+REFUSAL='runs a release before 0.5.0; upgrade every member to 0.5.0 first'
+
 history_of() { must curl -fsS "$(client_url "$1")/metrics" | grep '^ringbolt_history_info'; }
 
-expect_no_history() { # expect_no_history N...
-    local n
-    for n in "$@"; do ! history_of "$n" || fail "m$n has a history id while a member is old"; done
+has_applied_patches() { curl -fsS "$(client_url "$1")/metrics" | grep '^ringbolt_patched_entries_total [1-9]'; }
+
+expect_equal_hashes() { # under load, so at one revision
+    local revision n
+    revision=$(answer 1 get traffic -w fields | field Revision)
+    await_traffic 1 2 3
+    for n in 1 2 3; do answer $n endpoint hashkv --rev="$revision" -w fields | field Hash; done >"$WORK/hashes"
+    [ "$(uniq -c "$WORK/hashes" | awk '{ print $1 }')" = 3 ] || fail "HashKV differs: $(xargs <"$WORK/hashes")"
 }
 
-patched_entries() { curl -fsS "$(client_url "$1")/metrics" | sed -n 's/^ringbolt_patched_entries_total //p'; }
-
-has_applied_patches() { [ "$(patched_entries "$1")" -gt 0 ]; }
-
-expect_no_patches() { # expect_no_patches N...
+expect_one_cluster() { # with the history id of the start, whose members apply each other's patches
     local n
-    for n in "$@"; do [ "$(patched_entries "$n")" = 0 ] || fail "m$n has applied a patch while a member is old"; done
-}
-
-expect_features_of_release() { # expect_features_of_release N...: on these upgraded members
-    local n
-    $HAS_HISTORY || { expect_no_history "$@"; expect_no_patches "$@"; return; }
+    expect_equal_hashes
     for n in 1 2 3; do
         [ "$(history_of $n)" = "$HISTORY" ] || fail "m$n has another history id than before"
         wait_for "$PATIENCE" "m$n to apply a patch" has_applied_patches $n
     done
 }
 
-expect_other_mode_refused() { # m1 is stopped, and the others run the old release
-    launch 1 --initial-cluster="$(initial_cluster 1)" --unsafe-no-fsync
-    expect_log 1 'runs release 0.4.0 or earlier'
-    expect_log 2 'runs release 0.4.0 or earlier'
-    ! grep -q 'peer became active' "$WORK/m1/log" || fail "m1 has linked to a member that refuses its mode"
-    await_traffic 2 3
-    stop_members 1
+expect_data_untouched() { # expect_data_untouched N: since its start, which it has survived
+    is_running "$1" || fail "m$1 has ended"
+    ! complaint "$1" 'damage|repair|fenc|lacks entries|another history|is a copy|cluster ID mismatch' ||
+        fail "m$1 doubts its data"
+    ! has_received_snapshot "$1" || fail "m$1 has replaced its data"
 }
 
-go_back_in_place() {
-    local n
+check_upgrade() {
+    local leader n
+    stop_under_load 1
+    restart 1
+    for leader in 2 1; do
+        make_leader $leader 1 2 3
+        expect_one_cluster
+    done
+    echo "m1 is upgraded, and works as a follower and as the leader"
+
+    stop_under_load 2
+    restart 2
+    stop_under_load 3
+    fill_wal 1 200
+    BIN=$OLD_SERVER restart 3
+    wait_for "$PATIENCE" "m3 to count a snapshot" has_received_snapshot 3
+    expect_one_cluster
+    echo "m2 is upgraded, and the old m3 catches up by a snapshot"
+
+    stop_under_load 3
+    restart 3
+    expect_one_cluster
+    echo "m3 is upgraded"
+
     for n in 1 2 3; do
         if [ $n = 2 ]; then kill_members $n; else stop_under_load $n; fi
         BIN=$OLD_SERVER restart $n
-        ! complaint $n 'damage|repair|fenc' || fail "the old release has not opened the directory of m$n whole"
-        expect_equal_hashes
+        ! complaint $n 'damage|repair|fenc' || fail "0.5.0 has not opened the directory of m$n whole"
+        expect_one_cluster
     done
-    expect_features_of_release 1 2 3
-    echo "all members are back on the old release, m2 after a kill"
+    echo "the upgrade is abandoned: all members are back on 0.5.0, m2 after a kill"
+
+    for n in 1 2 3; do
+        stop_under_load $n
+        restart $n
+    done
+    echo "all members are upgraded again"
 }
 
-restore_by_old_release() { # restore_by_old_release KEYSPACE DIRECTORY: from m1, for m4
-    "$BIN" snapshot save --data-dir "$WORK/m1/data" --keyspace "$1" "$WORK/$1.db"
-    "$OLD_SERVER" snapshot restore "$WORK/$1.db" --data-dir "$2" --name m4 --bump-revision 100000000000 \
-        --mark-compacted --initial-cluster "$(initial_cluster 4)" --initial-advertise-peer-urls "$(peer_url 4)"
+expect_refusal() { # expect_refusal UPGRADED OLD: whichever of the two dials
+    expect_log "$1" "cannot reach peer.*$(peer_url "$2").*$REFUSAL"
+    expect_log "$1" "rejected a peer connection.*$REFUSAL"
+    expect_log "$2" "cannot reach peer.*$(peer_url "$1").*$REFUSAL"
 }
 
-find_old_server "$1"
+check_outdated() {
+    local n
+    stop_under_load 1
+    mv "$WORK/m1/data" "$WORK/m1/volume"
+    # A founder on the loopback address does not wait for objections, so keep the traffic away from it.
+    launch 1 --initial-cluster="$(initial_cluster 1)" --listen-client-urls="$(client_url 4)"
+    await_exit 1 1
+    expect_log 1 'counts it as a member.*mount it'
+    rm -r "$WORK/m1/data"
+    mv "$WORK/m1/volume" "$WORK/m1/data"
+    echo "an upgraded member that lacks its volume does not stay a cluster of its own"
+
+    launch 1 --initial-cluster="$(initial_cluster 1)"
+    for n in 2 3; do expect_refusal 1 $n; done
+    await_traffic 2 3
+    ! grep 'peer became active' "$WORK/m1/log" || fail "m1 has linked to a member of 0.4.0"
+    for n in 2 3; do expect_data_untouched $n; done
+    echo "the upgraded m1 gets no link, and the members of 0.4.0 go on"
+
+    stop_members 2
+    restart 2
+    await_ready 1
+    await_traffic 1 2
+    expect_refusal 2 3
+    for n in 1 2 3; do expect_data_untouched $n; done
+    echo "the upgraded m1 and m2 go on, and refuse m3"
+
+    stop_under_load 3
+    restart 3
+    expect_one_cluster
+    expect_data_untouched 3
+    echo "the directory of m3 opens whole with this release"
+}
+
+find_old_server $RELEASE
 FLAGS=(--max-request-bytes=9000000 "--keyspace=second,listen-client-urls=unix://$WORK/second.{n}")
 BIN=$OLD_SERVER start_cluster 1 2 3
 KEYSPACE=second put 1 key second
-HISTORY='origin="upgrade"'
-! $HAS_HISTORY || HISTORY=$(history_of 1)
+HISTORY=$(history_of 1)
 # shellcheck disable=SC2119 # no options
 start_traffic
 await_traffic 1 2 3
-
-stop_under_load 1
-[ "$1" != 0016f2f ] || expect_other_mode_refused
-restart 1
-for leader in 2 1; do
-    make_leader $leader 1 2 3
-    expect_equal_hashes
-done
-expect_features_of_release 1
-echo "m1 is upgraded, and works as a follower and as the leader"
-
-stop_under_load 2
-restart 2
-stop_under_load 3
-fill_wal 1 200
-BIN=$OLD_SERVER restart 3
-wait_for "$PATIENCE" "m3 to count a snapshot" has_received_snapshot 3
-expect_equal_hashes
-expect_features_of_release 1 2
-echo "m2 is upgraded, and the old m3 catches up by a snapshot"
-
-stop_under_load 3
-restart 3
-for n in 1 2 3; do wait_for "$PATIENCE" "m$n to have a history id" history_of $n; done
-history_of 1 | grep -F "$HISTORY"
-[ "$(for n in 1 2 3; do history_of $n; done | uniq | wc -l)" = 1 ] || fail "the members have different ids"
-for n in 1 2 3; do wait_for "$PATIENCE" "m$n to apply a patch" has_applied_patches $n; done
-expect_equal_hashes
-[ "$1" = 0ca2a47 ] || go_back_in_place
-for n in 1 2 3; do
-    stop_under_load $n
-    restart $n
-    KEYSPACE=second expect_value $n key second
-done
+"check_$1"
 stop_traffic
 expect_traffic_stored 1 2 3
-echo "m3 is upgraded; $(wc -l <"$WORK/acknowledged") acknowledged writes are on every member"
-
-answer 1 get "" --prefix >"$WORK/upgraded"
-stop_members 1 2 3
-if ! $HAS_HISTORY; then
-    BIN=$OLD_SERVER launch 1 --initial-cluster="$(initial_cluster 1)"
-    await_exit 1 1
-    echo "the old release refuses the upgraded directory"
-fi
-restore_by_old_release default "$WORK/m4/data"
-restore_by_old_release second "$WORK/restored"
-if $HAS_HISTORY; then keyspaces=member/keyspaces; else keyspaces=keyspaces; fi
-mv -T "$WORK/restored/$keyspaces/default" "$WORK/m4/data/$keyspaces/second"
-BIN=$OLD_SERVER restart 4
-answer 4 get "" --prefix | cmp "$WORK/upgraded" - || fail "the way back has changed the data"
-KEYSPACE=second expect_value 4 key second
-kill_members 4
-echo "the old release serves a snapshot of the upgraded directory"
-
-# The id now protects the cluster.
-restart 1 2 3
-kill_members 1 2 3
-rm -r "$WORK"/m[23]/data
-for n in 2 3; do launch $n --initial-cluster="$(initial_cluster 1 2 3)"; done
-await_ready 2 3
-# It is founded after `default`, and m1 would still prevent that.
-for n in 2 3; do KEYSPACE=second put $n key other; done
-launch 1 --initial-cluster="$(initial_cluster 1 2 3)"
-expect_log 1 'belongs to another history'
+for n in 1 2 3; do KEYSPACE=second expect_value $n key second; done
+echo "$(wc -l <"$WORK/acknowledged") acknowledged writes are on every member"

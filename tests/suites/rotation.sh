@@ -2,11 +2,13 @@
 # The CA of three members with mutual TLS for clients and peers is replaced under load, without a
 # restart, a dropped connection or a failed call. Then the old CA is refused, and members that know
 # only the new one rejoin. etcd reads its CAs only at start, so it cannot pass this suite.
+# Before that, rotation/securing.sh turns on authentication and peer TLS in a running cluster.
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-24700}
 source tests/suites/lib.sh
 need curl openssl
 peers etcd
+CLIENT_PORT=$CLIENT_PORT bash tests/suites/rotation/securing.sh
 build_client
 source tests/lib/members.sh
 source tests/lib/pki.sh

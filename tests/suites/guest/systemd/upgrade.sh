@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The steps of upgrades from earlier releases and back. Their packages are in /root.
+# The steps of upgrades from earlier releases. Their packages are in /root.
 source tests/suites/guest/systemd/common.sh
 
 NEW=$(dpkg-deb --field target/package/*.deb Version)
@@ -31,19 +31,6 @@ upgrade_from_0.1.0() {
     expect_backup_of after-upgrade
 }
 
-go_back() { # go_back VERSION
-    run_block upgrade.md "Going back to $1"
-    expect_release "$1"
-    expect_value before-upgrade saved
-    expect_value after-upgrade saved
-}
-
-go_back_to_0.1.0() {
-    go_back 0.1.0
-    put after-return saved
-    same "the state of the runner" inactive "$(property ActiveState ringbolt-backup)"
-}
-
 upgrade_with_runner() { # upgrade_with_runner VERSION
     install_old_release "$1"
     systemctl enable --now ringbolt ringbolt-backup
@@ -56,24 +43,9 @@ upgrade_with_runner() { # upgrade_with_runner VERSION
 
 upgrade_from_0.2.0() { upgrade_with_runner 0.2.0; }
 
-go_back_to_0.2.0() {
-    go_back 0.2.0
-    expect_backup_of after-return
-}
-
 upgrade_from_0.3.0() { upgrade_with_runner 0.3.0; }
 
-go_back_with_runner() { # go_back_with_runner VERSION
-    go_back "$1"
-    await backup_has after-upgrade # the old tool reads what the new runner has shipped
-    expect_backup_of after-return
-}
-
-go_back_to_0.3.0() { go_back_with_runner 0.3.0; }
-
 upgrade_from_0.4.0() { upgrade_with_runner 0.4.0; }
-
-go_back_to_0.4.0() { go_back_with_runner 0.4.0; }
 
 upgrade_after_conversion_by_0.4.0() { # writes nothing, so that the conversion can still be undone
     local n
@@ -90,11 +62,7 @@ upgrade_after_conversion_by_0.4.0() { # writes nothing, so that the conversion c
 }
 
 undo_conversion_by_0.4.0() {
-    run_block upgrade.md 'Going back to 0.4.0'
-    expect_release 0.4.0
-    expect_value from etcd
-    run_block upgrade.md 'Going back to 0.4.0' 2
-    MANUAL=$INSTALLED_MANUAL run_block moving-from-debian-etcd.md "Back to Debian's etcd"
+    run_block moving-from-debian-etcd.md "Back to Debian's etcd"
     systemctl enable --now etcd
     same "Ringbolt's state" inactive "$(property ActiveState)"
     expect_value from etcd
