@@ -18,15 +18,10 @@ write_to_fixture() { # write_to_fixture EXPECTED: revisions go on, and a recorde
     done
 }
 
-open_fixture() { # open_fixture DIRECTORY: serves a fresh copy
-    unpack_fixture "$1"
-    start_fixture "$1/flags"
-}
-
-check_fixture() { # check_fixture DIRECTORY
+check_fixture() { # check_fixture DIRECTORY: it is freshly unpacked
     local expected=$1/expected keyspace
     rm -rf "$WORK/opened" "$WORK/reopened"
-    open_fixture "$1"
+    start_fixture "$1/flags"
     dump "$WORK/opened"
     diff -ru "$expected" "$WORK/opened" || fail "$1 opens with other contents"
     write_to_fixture "$expected"
@@ -46,9 +41,9 @@ check_fixture() { # check_fixture DIRECTORY
 }
 
 # --force-new-cluster fences the revisions, which ends the history. Ids, keys and leases stay.
-check_member() { # check_member DIRECTORY
+check_member() { # check_member DIRECTORY: it is freshly unpacked
     local KEYSPACE recorded
-    open_fixture "$1"
+    start_fixture "$1/flags"
     mkdir -p "$WORK/forced"
     for KEYSPACE in "${KEYSPACES[@]}"; do
         recorded=$1/expected/$KEYSPACE.present
@@ -69,9 +64,9 @@ check_member() { # check_member DIRECTORY
 
 tree_digest() { find "$ROOT" -printf '%p %C@\n' -type f -exec cksum {} + | sort; }
 
+# The next check can use the same copy, which matters because some fixtures unpack to 100 MB or more.
 check_offline_save() { # check_offline_save DIRECTORY: the snapshot is whole, and no file is changed or migrated
     local before wal recorded=$1/expected/default
-    unpack_fixture "$1"
     mapfile -t wal < <(sed -n "s|^--wal-dir={root}|--wal-dir=$ROOT|p" "$1/flags")
     before=$(tree_digest)
     "$BIN" snapshot save --data-dir="$ROOT/data" "${wal[@]}" "$WORK/saved.db" >/dev/null || fail "$1 cannot be saved"
@@ -130,6 +125,7 @@ check_cluster() { # check_cluster DIRECTORY: all three members are opened togeth
     # shellcheck disable=SC2034 # read by peer_url
     mapfile -t PEER_URLS <"$1/peer-urls"
     unpack_fixture "$1"
+    check_offline_save "$1"
     mv "$ROOT"/other{1,2} "$WORK"
     start_all_members "$1"
     expect_on_all_members "$expected" "$expected"
@@ -151,7 +147,8 @@ lists_voters() { [ "$(ctl member list | grep -c ', started, .*, false$')" = "$1"
 
 check_growth() { # check_growth DIRECTORY: two members join, and each serves the recorded history
     local expected=$1/expected KEYSPACE=default members other
-    open_fixture "$1"
+    unpack_fixture "$1"
+    start_fixture "$1/flags"
     ctl member update "$(ctl member list | cut -d, -f1)" --peer-urls="$(peer_url 0)" >/dev/null
     members=fixture=$(peer_url 0)
     for other in 1 2; do
@@ -181,8 +178,9 @@ check_growth() { # check_growth DIRECTORY: two members join, and each serves the
 check_data() { # the fixtures of one member
     local fixture
     for fixture in "$FIXTURES"/*; do
-        check_offline_save "$fixture"
         [ ! -e "$fixture/peer-urls" ] || continue
+        unpack_fixture "$fixture"
+        check_offline_save "$fixture"
         if grep -qx -- --force-new-cluster "$fixture/flags"; then
             check_member "$fixture"
         else
