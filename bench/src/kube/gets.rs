@@ -1,4 +1,4 @@
-//! The consistent gets of Kubernetes 1.38, as `tests/kubestorage` records them.
+//! The consistent gets of Kubernetes 1.38, as the suite `kubestorage` records them.
 //!
 //! Each get reads the store's revision with a Range of its own, and then waits until the resource's
 //! watch has reached that revision. While any get waits, the cache sends progress requests on that

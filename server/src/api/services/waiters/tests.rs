@@ -1,5 +1,5 @@
 //! The queue of waiters on a simulated member. The behaviour of individual calls is tested in
-//! tests/compare/locks.txt.
+//! tests/suites/compare/locks.txt.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
