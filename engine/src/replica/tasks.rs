@@ -11,6 +11,7 @@ use ringbolt_io::{Io, MonoTime};
 
 use super::capacity::fullness::{Relief, Step};
 use super::disk::space::refusal;
+use super::disk::wiring::forget_leader;
 use super::lessor::Lessor;
 use super::page_cache::PageCache;
 use super::proposals::{Proposal, Source};
@@ -87,7 +88,7 @@ impl Replica {
             if self.lifecycle.is_gone() {
                 // A message that arrived before the pause may have named a leader since.
                 if self.cluster.network.is_paused.get() && self.has_leader() {
-                    self.forget_leader();
+                    forget_leader(&self.core, &self.signals.turn);
                 }
                 self.tell_siblings();
                 continue;

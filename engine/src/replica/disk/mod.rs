@@ -17,4 +17,4 @@ pub(super) mod latency;
 pub(super) mod loan;
 pub(super) mod monitor;
 pub(super) mod space;
-mod wiring;
+pub(super) mod wiring;

@@ -4,8 +4,11 @@
 //! passes their reports to `health`, `latency` and `checkpoint_queue`, and carries out their
 //! decisions, for example by handing over leadership.
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
+
+use ringbolt_io::local::Notify;
 
 use super::gone;
 use super::health::{self, Facts, Voter, Yield};
@@ -244,7 +247,7 @@ impl Replica {
             // To its peers, the member is cut off from here on. That needs no support from them,
             // and no leader can offer a snapshot to replace the state.
             peer::pause(network, "the data directory was deleted or moved");
-            self.forget_leader();
+            forget_leader(&self.core, &self.signals.turn);
             refuse_pending();
 
             let mut back = std::pin::pin!(self.directory.await_return(&self.io));
@@ -264,13 +267,13 @@ impl Replica {
             self.signals.turn.notify();
         }
     }
+}
 
-    /// Keeps a member without its directory from leading, following or campaigning.
-    pub(in crate::replica) fn forget_leader(&self) {
-        let node = &mut self.core.borrow_mut().node;
-        node.set_retired(true);
-        node.step_down();
-        node.report_lost(node.status().leader);
-        self.signals.turn.notify();
-    }
+/// Keeps a member without its directory from leading, following or campaigning.
+pub(in crate::replica) fn forget_leader(core: &RefCell<Core>, turn: &Notify) {
+    let node = &mut core.borrow_mut().node;
+    node.set_retired(true);
+    node.step_down();
+    node.report_lost(node.status().leader);
+    turn.notify();
 }
