@@ -8,7 +8,8 @@
 //! [`sanitize`] therefore parses the bytes first, without recursion, and reports errors in the same
 //! order as Go. Most requests have nothing to strip and are returned without a copy.
 //!
-//! Source: the protobuf encoding specification; responses of etcd 3.7.3 (`tests/compare/wire.txt`).
+//! Source: the protobuf encoding specification; responses of etcd 3.7.3
+//! (`tests/suites/compare/wire.txt`).
 
 use bytes::Bytes;
 
