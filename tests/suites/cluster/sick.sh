@@ -3,7 +3,7 @@
 
 mount_volume() { # mount_volume hang|fill: a file system for m1 that can fail
     mkdir "$WORK/m1"
-    exec {VOLUME}> >(sh bench/src/server/volume.sh "$WORK/m1" "$1" >"$WORK/volume")
+    exec {VOLUME}> >(sh tests/suites/cluster/volume.sh "$WORK/m1" "$1" >"$WORK/volume")
     # A process cannot end while its write hangs, so the volume is thawed first.
     trap 'release_volume $? && : ; show_logs_and_clean_up' EXIT
     wait_for "$PATIENCE" "the volume" grep -q mounted "$WORK/volume"
