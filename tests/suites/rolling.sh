@@ -60,12 +60,14 @@ expect_data_untouched() { # expect_data_untouched N: since its start, which it h
 check_upgrade() {
     local leader n
     stop_under_load 1
+    fill_wal 2 200
     restart 1
+    wait_for "$PATIENCE" "m1 to count a snapshot" has_received_snapshot 1
     for leader in 2 1; do
         make_leader $leader 1 2 3
         expect_one_cluster
     done
-    echo "m1 is upgraded, and works as a follower and as the leader"
+    echo "m1 is upgraded, catches up by a snapshot of 0.5.0, and works as a follower and as the leader"
 
     stop_under_load 2
     restart 2
