@@ -108,5 +108,6 @@ mod tests {
     fn a_bound_is_inclusive_and_nan_never_meets_it() {
         assert_eq!([0.7, 0.71, f64::NAN].map(|it| RatioMax(0.7).is_met(it)), [true, false, false]);
         assert_eq!([1.2, 1.1, f64::NAN].map(|it| OursMin(1.2).is_met(it)), [true, false, false]);
+        assert_eq!([0.0, 1.0, f64::NAN].map(|it| NoneAtAll.is_met(it)), [true, false, false]);
     }
 }
