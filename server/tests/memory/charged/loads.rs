@@ -181,10 +181,14 @@ fn special(base: &Load) -> Vec<Load> {
         }
         Name::UserGet => medium(AuthUserGetRequest { name: name(0) }.encode_to_vec(), users::<25>),
         Name::RoleGet => medium(AuthRoleGetRequest { role: name(0) }.encode_to_vec(), users::<25>),
-        Name::Snapshot | Name::BackupFull => {
-            // `Snapshot` ignores the fields of this request.
-            let export = Load { calls: 250, ..base.returning(LARGE_BYTES, &FULL_BACKUP) };
+        Name::Snapshot => {
+            let export = Load { calls: 250, ..base.returning(LARGE_BYTES, &()) };
             vec![export.on("a store of patches", similar::<200, 20_000>)]
+        }
+        // A backup sends patches as they are, so only random values make it large.
+        Name::BackupFull => {
+            let export = Load { calls: 250, ..base.returning(LARGE_BYTES, &FULL_BACKUP) };
+            vec![export.on("a large store", random::<200, 20_000>)]
         }
         Name::BackupLog => log_readers(base),
         Name::Lock | Name::ElectionCampaign => waiters(base),
