@@ -105,7 +105,7 @@ pub(in crate::replica) fn log(config: &ReplicaConfig, missing: &Path, revision: 
          Otherwise save a snapshot outside the data directory with: ETCDCTL_ENDPOINTS={url} \
          etcdctl snapshot save {file} (add your usual flags for TLS and --user). Then stop the \
          process. If the path now holds a store that you want, start on it. If not, replace this \
-         member or restore the snapshot, as the manual's page on troubleshooting shows"
+         member or restore the snapshot, as reference/recovery.md shows"
     );
     tracing::error!(
         keyspace = config.cluster.keyspace,
