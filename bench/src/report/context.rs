@@ -39,11 +39,11 @@ pub struct Machine {
 impl Context {
     /// Describes this process.
     pub fn capture(started: Timestamp) -> Context {
-        let arguments = std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned());
-        let program = std::iter::once(env!("CARGO_PKG_NAME").to_owned());
+        let mut words = std::env::args_os().map(|word| word.to_string_lossy().into_owned());
+        let program = words.next().and_then(|path| path.rsplit('/').next().map(str::to_owned));
         Context {
             tool_version: env!("CARGO_PKG_VERSION").to_owned(),
-            command: without_passwords(program.chain(arguments)),
+            command: without_passwords(program.into_iter().chain(words)),
             started: format!("{started:.0}"),
             machine: Machine::this(),
         }

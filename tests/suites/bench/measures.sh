@@ -33,6 +33,7 @@ check_measures() {
     check_soak_directory
     measure --only "get, 1 client"
     holds '(.runs | length == 2) and [.targets[].measure] == ["get, 1 client, Unix: p50"]'
+    holds '.command[0] == "ringbolt-measures"'
     says '^Server version: etcd 3.*; Ringbolt '
     ! is_quick || return 0
     measure --only '' # every name contains the empty text
