@@ -181,14 +181,10 @@ fn special(base: &Load) -> Vec<Load> {
         }
         Name::UserGet => medium(AuthUserGetRequest { name: name(0) }.encode_to_vec(), users::<25>),
         Name::RoleGet => medium(AuthRoleGetRequest { role: name(0) }.encode_to_vec(), users::<25>),
-        Name::Snapshot => {
-            let export = Load { calls: 250, ..base.returning(LARGE_BYTES, &()) };
-            vec![export.on("a store of patches", similar::<200, 20_000>)]
-        }
+        Name::Snapshot => vec![exports(base, &()).on("a store of patches", similar::<200, 20_000>)],
         // A backup sends patches as they are, so only random values make it large.
         Name::BackupFull => {
-            let export = Load { calls: 250, ..base.returning(LARGE_BYTES, &FULL_BACKUP) };
-            vec![export.on("a large store", random::<200, 20_000>)]
+            vec![exports(base, &FULL_BACKUP).on("a large store", random::<200, 20_000>)]
         }
         Name::BackupLog => log_readers(base),
         Name::Lock | Name::ElectionCampaign => waiters(base),
@@ -232,6 +228,10 @@ fn waiters(base: &Load) -> Vec<Load> {
     let request = LockRequest { name: QUEUE.into(), lease: 0 }.encode_to_vec();
     let waiters = base.sending("", 500, vec![request]);
     vec![waiters.on("many waiters", random::<1, MEDIUM_BYTES>)]
+}
+
+fn exports(base: &Load, request: &impl Message) -> Load {
+    Load { calls: 250, ..base.returning(LARGE_BYTES, request) }
 }
 
 /// Asks for all entries that follow the present one.
