@@ -38,8 +38,8 @@ const AS_THE_ROOM_FILLS: &[Row<Fill>] = &[
     (ROOM, "new connections are temporary", |it| !it.admits_connection()),
     (ROOM, "large holders get no new calls", Fill::refuses_large_holders),
     (ROOM, "partial HTTP/1 requests are ended", Fill::refuses_partial_requests),
-    (ROOM, "nobody gets a watcher", |it| !it.admits_watcher(SMALL_HOLDER_BYTES)),
-    (ROOM, "nobody gets a stream", |it| !it.admits_watch_stream(SMALL_HOLDER_EXHAUSTED_BYTES)),
+    (ROOM, "no client gets a watcher", |it| !it.admits_watcher(SMALL_HOLDER_BYTES)),
+    (ROOM, "no client gets a stream", |it| !it.admits_watch_stream(SMALL_HOLDER_EXHAUSTED_BYTES)),
     (NEVER, "exempt sizes are refused", |it| !it.has_capacity(RESPONSE_EXEMPT_BYTES)),
     (NEVER, "results wait although calls hold little", |it| it.are_calls_excessive(MUCH - 1)),
     (NEVER, "responses wait although little is unsent", |it| it.is_output_excessive(|| MUCH - 1)),
@@ -49,8 +49,8 @@ const AS_THE_ROOM_FILLS: &[Row<Fill>] = &[
 /// The reactions to the memory of the watchers, in a budget of 800 bytes.
 const AS_WATCHERS_GROW: &[Row<Fill>] = &[
     (500, "large holders get no watcher", |it| !it.admits_watcher(SMALL_HOLDER_BYTES + 1)),
-    (600, "nobody gets a watcher", |it| !it.admits_watcher(0)),
-    (600, "nobody gets a stream", |it| !it.admits_watch_stream(0)),
+    (600, "no client gets a watcher", |it| !it.admits_watcher(0)),
+    (600, "no client gets a stream", |it| !it.admits_watch_stream(0)),
     (600, "a keyspace with many watchers sheds some", |it| it.must_shed_watchers(101)),
     (600, "the room is at its minimum", |it| it.used_and_room().1 == 200),
     (NEVER, "a keyspace with few watchers sheds some", |it| it.must_shed_watchers(100)),
