@@ -19,7 +19,7 @@ use super::{Alarms, Command, Keyspaces, Members, RollingHash, State, StateConfig
 use crate::auth::AuthStore;
 use crate::lease::LeaseTable;
 use crate::limits::{COUNTER_MAX, LEASE_TTL_S_MAX};
-use crate::mvcc::{KeyRange, Mvcc};
+use crate::mvcc::{HashKv, KeyRange, Mvcc};
 use crate::types::{LeaseId, RaftIndex, Revision, Term};
 
 /// The index of a restored state. It is above 1, so that a member which was started without the
@@ -161,8 +161,8 @@ impl State {
 
     /// Makes this the first state of a new cluster of `members`. Members that restore different
     /// data get different rolling hashes, and so can tell that they did not begin from the same
-    /// state. O(size).
-    pub fn restart_with(&mut self, members: Members) {
+    /// state. Returns the hash of the keys, which takes O(size) to compute.
+    pub fn restart_with(&mut self, members: Members) -> HashKv {
         (self.applied, self.applied_term) = (RESTORED_INDEX, Term(1));
         (self.members, self.format_level) = (members, IMPORTED_FORMAT_LEVEL);
         (self.is_mixed, self.mvcc.keeps_bump) = (false, false);
@@ -171,7 +171,9 @@ impl State {
         // A backup of `default` holds no other keyspace, so clear their table. A keyspace that
         // still has its files adds itself again.
         self.keyspaces = Keyspaces::default();
-        self.seed_rolling_hash(self.mvcc.hash_now().hash);
+        let hash = self.mvcc.hash_now();
+        self.seed_rolling_hash(hash.hash);
+        hash
     }
 
     /// Jumps to `revision` and compacts at `compacted`, outside of any log.

@@ -217,7 +217,7 @@ impl Restore {
     pub fn finish(self, mut state: State) -> Result<Restored, String> {
         let Restore { mut staging, data_dir, wal, identity, members } = self;
         while state.mvcc.compact_slice(usize::MAX / 2) {}
-        state.restart_with(members);
+        let hash = state.restart_with(members);
         let store = NewStore { identity, state, hard_state: HardState::default(), entries: vec![] };
         let state = &store.state;
         let restored = Restored {
@@ -225,7 +225,7 @@ impl Restore {
             belongs_to_root: rustix::process::geteuid().is_root() && Owner::of(&data_dir).is_none(),
             data_dir,
             identity,
-            hash: state.mvcc.hash_now(),
+            hash,
             keys: state.mvcc.keys_count(),
             leases: state.leases.len(),
             size_bytes: state.db_size_bytes(),
