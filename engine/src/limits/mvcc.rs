@@ -50,9 +50,11 @@ pub const REBASE_STEPS_PER_SLICE_MAX: usize = 512;
 pub const REBASE_REACH_RECORDS: usize = 256;
 /// The trial of a base ends when it has patches of this size.
 pub const REBASE_TRIAL_BYTES_MAX: usize = 1024 * 1024;
-/// A rebase makes patches of up to this part of a value. Two patches of one base can differ by the
-/// size of both, and a restore may not have that base.
-pub const REBASE_PATCH_DIVISOR: usize = PATCH_SIZE_DIVISOR / 2;
+/// A rebase makes patches of up to this many eighths of a value. Two patches of one base can differ
+/// by a little more than the size of both, and a restore may not have that base.
+pub const REBASE_PATCH_EIGHTHS: usize = 2 * 8 / PATCH_SIZE_DIVISOR + 1;
+/// A trial counts as failed if it searches more than this many bytes for each byte that it saves.
+pub const REBASE_SEARCHED_PER_SAVED_MAX: u64 = 64;
 /// A rewrite of patches fragments the heap, so it must save 1/n of the memory that it frees.
 pub const REBASE_GAIN_DIVISOR: usize = 4;
 /// At most this many values are blended into a new base.
@@ -67,6 +69,8 @@ pub const DEFRAGMENT_FULLNESS_PERCENT_MAX: u64 = 75;
 pub const DEFRAGMENT_SLACK_DIVISOR: u64 = 8;
 /// Defragmenting a store that is already full may grow it by 1/n of its size.
 pub const DEFRAGMENT_FULL_SLACK_DIVISOR: u64 = 256;
+/// A defragmentation relocates the store if 1/n of its size has been freed since it was last moved.
+pub const DEFRAGMENT_RELOCATION_DIVISOR: u64 = 64;
 /// How often a replica looks whether a rebase is due.
 pub const REBASE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A background rebase rests this many times as long as it works.
@@ -98,6 +102,17 @@ pub const REMOVAL_BACKLOG_BYTES_MAX: u64 = 4 * 1024 * 1024;
 pub const HISTORY_MARK_BYTES: u64 = if cfg!(test) { 256 } else { 16 * 1024 };
 /// The keys that are counted between two yields, when a prefix gets a limit on its keys or size.
 pub const TALLY_KEYS_PER_STEP: usize = 2000;
+/// As [`REBASE_GAIN_DIVISOR`], for an import.
+pub const IMPORT_GAIN_DIVISOR: usize = 12;
+/// As [`REBASE_BLEND_DIVISOR`], for an import. It lacks the originals that the source had as bases.
+pub const IMPORT_BLEND_DIVISOR: usize = 32;
+/// In an import, a trial may make patches of this many times the size of its base. A new base
+/// pays for itself only with patches of about four times its size.
+pub const IMPORT_TRIAL_BASES_MAX: usize = 8;
+/// A rebase in an import is followed by a pause unless it saves 1/n of what has changed.
+pub const IMPORT_SAVED_DIVISOR: u64 = 4;
+/// That pause lasts until similar values of 1/n of the stored size have come.
+pub const IMPORT_PAUSE_DIVISOR: u64 = 3;
 /// An import with more bytes of Secrets than this lets them share bases, or it might not fit in the
 /// memory that was enough for the store that it came from.
 pub const IMPORT_SECRETS_APART_BYTES_MAX: usize = 4 * 1024 * 1024;

@@ -4,10 +4,11 @@ use super::boundaries::is_secret;
 use super::format::{Record, RecordValue};
 use super::load::LoadedBases;
 use super::owned::owned;
+use super::search_mode::SearchMode;
 use super::stream::{check_follows, check_record, check_revisions};
 use super::view::Kind;
 use super::{Mvcc, rebase};
-use crate::limits::IMPORT_SECRETS_APART_BYTES_MAX;
+use crate::limits::{IMPORT_PAUSE_DIVISOR, IMPORT_SAVED_DIVISOR, IMPORT_SECRETS_APART_BYTES_MAX};
 use crate::{LeaseId, Revision};
 
 /// One put or delete. A delete has no create revision, version, lease or value.
@@ -42,6 +43,8 @@ pub struct Builder {
     has_superseded: bool,
     /// The size of all values of Secrets so far.
     secrets_bytes: usize,
+    /// The next rebase waits until this many bytes have changed.
+    pause_bytes: u64,
 }
 
 impl Builder {
@@ -53,7 +56,8 @@ impl Builder {
         check_revisions(revision, compacted)?;
         let mut mvcc = Mvcc::new();
         mvcc.load_revisions(revision, compacted);
-        Ok(Builder { mvcc, last: None, has_superseded: false, secrets_bytes: 0 })
+        mvcc.sharing.mode = SearchMode::Import;
+        Ok(Builder { mvcc, last: None, has_superseded: false, secrets_bytes: 0, pause_bytes: 0 })
     }
 
     /// Adds a copy of the next change. Changes must ascend by (main, sub).
@@ -80,12 +84,7 @@ impl Builder {
             Ok(kind == Kind::Put || is_live || main == compacted)
         };
         self.mvcc.load(record, &mut LoadedBases::default(), admit).map_err(invalid)?;
-        // The source stores every value whole. Look for good bases during the import, because doing
-        // so only at the end could take far more memory.
-        if rebase::is_due(&self.mvcc) {
-            rebase::begin(&mut self.mvcc, rebase::Seeds::All);
-            rebase::complete(&mut self.mvcc);
-        }
+        self.rebase_if_due();
         Ok(())
     }
 
@@ -99,12 +98,31 @@ impl Builder {
             // Forget the hash of that compaction. It would differ from the source's, which covered
             // versions that the source has already removed.
             self.mvcc.compaction.hashes = Default::default();
+            // Only these versions can have left deleted bytes in a base.
+            rebase::begin_defragment(&mut self.mvcc);
+        } else {
+            rebase::begin_thorough(&mut self.mvcc);
         }
-        rebase::begin_defragment(&mut self.mvcc);
         rebase::complete(&mut self.mvcc);
+        self.mvcc.sharing.mode = SearchMode::Serving;
         self.mvcc.boundaries.are_secrets_shared = false;
         self.mvcc.jumped_to = self.mvcc.revision;
         self.mvcc
+    }
+
+    /// The source stores every value whole, so looking for good bases only at the end could take
+    /// far more memory. But each pass walks the whole store, so passes that save little are rare.
+    fn rebase_if_due(&mut self) {
+        let mvcc = &mut self.mvcc;
+        let (changed_bytes, stored_bytes) = (mvcc.log.bases.changed_bytes(), mvcc.stored_bytes());
+        if changed_bytes < self.pause_bytes || !rebase::is_due(mvcc) {
+            return;
+        }
+        rebase::begin(mvcc, rebase::Seeds::All);
+        rebase::complete(mvcc);
+        let saved_bytes = stored_bytes.saturating_sub(mvcc.stored_bytes());
+        let has_paid = saved_bytes >= changed_bytes / IMPORT_SAVED_DIVISOR;
+        self.pause_bytes = if has_paid { 0 } else { stored_bytes / IMPORT_PAUSE_DIVISOR };
     }
 }
 

@@ -33,6 +33,7 @@ mod revision_log;
 #[cfg(test)]
 pub(crate) mod samples;
 mod scan;
+mod search_mode;
 mod sharing;
 mod store;
 mod stream;

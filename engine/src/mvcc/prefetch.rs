@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use super::Mvcc;
 use super::keys::KeyId;
 use super::revision_log::{Cursor, NO_RECORD, RecordId};
-use super::tree::Walk;
+use super::tree::{Position, Walk};
 use super::view::{EventRef, Values};
 use crate::Revision;
 
@@ -78,6 +78,12 @@ impl Mvcc {
         let newest = keys.iter().map(|id| self.keys.get(*id).head);
         let newest: RecordBatch = newest.filter(|id| *id != NO_RECORD).collect();
         self.log.prefetch(&self.keys, &newest, values);
+    }
+
+    /// Prefetches the newest versions of `count` keys on each side of `position`.
+    pub(super) fn prefetch_around(&self, position: &Position, count: usize) {
+        let keys = self.tree.around(position, count).map(|(_, id)| id);
+        self.prefetch_newest(&SmallVec::<_, PREFETCH_BATCH>::from_iter(keys), Values::Full);
     }
 
     /// Like [`Mvcc::events_at`], with prefetching, for long scans of the revision log.

@@ -12,6 +12,7 @@ use super::boundaries::key_of;
 use super::choice::{COPY_BYTES_MAX, Candidates, Choice, StoredPatch, patch_bytes};
 use super::keys::KeyId;
 use super::revision_log::{NO_RECORD, RecordId};
+use super::search_mode::SearchMode;
 use super::tree::Position;
 use super::value::Value;
 use super::{Mvcc, rebase};
@@ -26,6 +27,7 @@ const ALIKE_DIVISOR: usize = 8;
 pub(super) struct Sharing {
     /// New values are whole while the store is smaller than this.
     whole_below_bytes: u64,
+    pub(super) mode: SearchMode,
     pub(super) matcher: Matcher,
     backoff: Backoff,
     pub(super) known: Option<KnownPatch>,
@@ -96,7 +98,8 @@ impl Mvcc {
         let known =
             self.sharing.known.take().filter(|it| std::ptr::eq(&raw const *it.value, value));
         let attempt = self.sharing.backoff.attempt(key, value.len())?;
-        let mut choice = Choice::new(&self.log, value, worthwhile_bytes(value.len()));
+        let mode = self.sharing.mode;
+        let mut choice = Choice::new(&self.log, value, mode.new_patch_bytes_max(value.len()));
         let own = self.tree.key_at(position).and_then(|id| self.last_put(id, key));
         let mut last_patch_bytes = 0;
         if let Some(own) = own {
@@ -112,6 +115,9 @@ impl Mvcc {
         let mut candidates = Candidates::new();
         if !choice.is_near(last_patch_bytes) {
             let count = (value.len() / NEIGHBOUR_VALUE_BYTES).clamp(1, NEIGHBOURS_PER_SIDE_MAX);
+            if mode == SearchMode::Import {
+                self.prefetch_around(position, count);
+            }
             for (distance, id) in self.tree.around(position, count) {
                 if let Some(record) = self.last_put(id, key) {
                     candidates.push((choice.estimate(self.log.value(record), distance), record));

@@ -6,8 +6,6 @@
 //! with the same bytes, those bytes go into the base. So every byte of the result comes from the
 //! values or from the first base.
 
-use std::borrow::Cow;
-
 use super::{Matcher, Patch, is_patchable};
 
 /// The first vote has only this many values, so that a family without a common original costs few
@@ -28,35 +26,48 @@ struct Edit<'a> {
 }
 
 /// A base against which `values` have clearly smaller patches than against `base`, if there is one.
+/// Each value is dropped before the next is taken, so large values may be built on demand.
 pub(crate) fn consensus(
     matcher: &mut Matcher,
     base: &[u8],
-    values: &[Cow<'_, [u8]>],
+    values: impl Iterator<Item: AsRef<[u8]>> + Clone,
 ) -> Option<Vec<u8>> {
-    let mut best = vote(matcher, base, &values[..FIRST_VOTERS.min(values.len())])?;
+    let (mut best, mut has_gained) = vote(matcher, base, values.clone().take(FIRST_VOTERS));
+    if !has_gained {
+        return None;
+    }
     for _ in 0..2 {
-        let Some(better) = vote(matcher, &best, values) else { break };
-        best = better;
+        if has_gained {
+            (best, has_gained) = vote(matcher, &best, values.clone());
+        }
     }
     is_patchable(best.len()).then_some(best)
 }
 
 /// Makes a new base by applying each edit that more values make than keep the bytes it replaces.
-/// Returns `None` if that saves too little.
-fn vote(matcher: &mut Matcher, base: &[u8], values: &[Cow<'_, [u8]>]) -> Option<Vec<u8>> {
+/// Also returns whether that saves much.
+fn vote(
+    matcher: &mut Matcher,
+    base: &[u8],
+    values: impl Iterator<Item: AsRef<[u8]>>,
+) -> (Vec<u8>, bool) {
+    matcher.forget_base();
+    let patches = Vec::from_iter(values.take(u8::MAX.into()).filter_map(|value| {
+        let value = value.as_ref();
+        matcher.diff_again(base, value, value.len() / 4 * 3).map(<[u8]>::to_vec)
+    }));
+    let (voters, patch_bytes) = (patches.len(), patches.iter().map(Vec::len).sum::<usize>());
     // For each byte of the base, the number of values that copy it.
     let mut copies = vec![0; base.len()];
-    let (mut edits, mut voters, mut patch_bytes) = (Vec::new(), 0, 0);
-    for value in values {
-        let Some(patch) = matcher.diff(base, value, value.len() / 4 * 3) else { continue };
-        (voters, patch_bytes) = (voters + 1, patch_bytes + patch.len());
-        collect(Patch::trusted(patch), value, &mut edits, &mut copies);
+    let mut edits = Vec::new();
+    for patch in &patches {
+        collect(Patch::trusted(patch), &mut edits, &mut copies);
     }
     edits.sort_unstable();
     let (mut result, mut done, mut gain_bytes) = (Vec::with_capacity(base.len()), 0, 0);
     for votes in edits.chunk_by(|one, other| one == other) {
         let Edit { start, end, bytes } = votes[0];
-        let kept = copies[start..end].iter().copied().min().unwrap_or(voters - votes.len());
+        let kept = copies[start..end].iter().min().map_or(voters - votes.len(), |it| (*it).into());
         // The base itself is one more vote for its own bytes.
         if start >= done && votes.len() > kept + 1 {
             result.extend_from_slice(&base[done..start]);
@@ -65,17 +76,16 @@ fn vote(matcher: &mut Matcher, base: &[u8], values: &[Cow<'_, [u8]>]) -> Option<
         }
     }
     result.extend_from_slice(&base[done..]);
-    (gain_bytes > patch_bytes / GAIN_DIVISOR).then_some(result)
+    (result, gain_bytes > patch_bytes / GAIN_DIVISOR)
 }
 
 /// Adds the edits and the copies of one value. A value that repeats itself can use a part of the
 /// base many times, and still has only one vote on it.
-fn collect<'a>(patch: Patch<'_>, value: &'a [u8], all: &mut Vec<Edit<'a>>, copies: &mut [usize]) {
+fn collect<'a>(patch: Patch<'a>, all: &mut Vec<Edit<'a>>, copies: &mut [u8]) {
     let (mut edits, mut copied) = (Vec::new(), Vec::new());
-    let (mut in_value, mut in_base) = (0, 0);
+    let mut in_base = 0;
     for step in patch.steps() {
-        let bytes = &value[in_value..in_value + step.literal.len()];
-        in_value += bytes.len() + step.copy.len();
+        let bytes = step.literal;
         // Only the last step has no copy.
         let copy = if step.copy.is_empty() { copies.len()..copies.len() } else { step.copy };
         let near = in_base..=in_base + 2 * bytes.len() + JUMP_BYTES;

@@ -162,6 +162,7 @@ pub(super) fn begin(out: &mut Vec<u8>, value_bytes: usize) {
     encode_varint(value_bytes as u64, out);
 }
 
+#[inline]
 pub(super) fn put_step(out: &mut Vec<u8>, literal: &[u8], offset: usize, copy_bytes: usize) {
     encode_varint(literal.len() as u64, out);
     out.extend_from_slice(literal);

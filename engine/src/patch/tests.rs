@@ -69,6 +69,27 @@ fn patches_are_as_small_as_the_change() {
     assert_eq!(diff(&base, &[&base[..7_000], &noise(3, 3_000)].concat(), 2_500), None);
 }
 
+/// The search gives up early on a large value that differs everywhere, but not on one whose changes
+/// are all at its start.
+#[test]
+fn a_large_value_that_shares_too_little_fails_early() {
+    const SIZE: usize = 256 * 1024;
+    let (base, other) = (noise(1, SIZE), noise(2, SIZE));
+    let with_changes = |part: std::ops::Range<usize>| {
+        let mut value = base.clone();
+        part.step_by(128).for_each(|at| value[at..at + 60].copy_from_slice(&other[at..at + 60]));
+        value
+    };
+    let (mut matcher, bytes_max) = (Matcher::default(), worthwhile_bytes(SIZE));
+    assert_eq!(matcher.diff(&base, &with_changes(0..SIZE), bytes_max), None);
+    assert!(matcher.last_patch_bytes() < bytes_max / 16 && !matcher.was_unrelated());
+    let replaced = [&other[..SIZE / 5], &base[SIZE / 5..]].concat();
+    for value in [with_changes(0..SIZE / 16 * 7), replaced] {
+        let patch = matcher.diff(&base, &value, bytes_max).expect("similar");
+        assert_eq!(build(&base, patch), Ok(value));
+    }
+}
+
 /// Failed searches below one prefix make further searches there rare. Other prefixes are not
 /// affected, and the first success ends the pause.
 #[test]
@@ -171,10 +192,9 @@ proptest! {
         base in repetitive(),
         values in proptest::collection::vec(repetitive(), 1..=16),
     ) {
-        let values = Vec::from_iter(values.into_iter().map(std::borrow::Cow::Owned));
         let matcher = &mut Matcher::default();
-        prop_assert_eq!(consensus(matcher, &base, &values[..1]), None);
-        let blended = consensus(matcher, &base, &values);
+        prop_assert_eq!(consensus(matcher, &base, values.iter().take(1)), None);
+        let blended = consensus(matcher, &base, values.iter());
         prop_assert!(blended.is_none_or(|bytes| is_patchable(bytes.len())));
     }
 }

@@ -113,7 +113,10 @@ impl Job<'_> {
     async fn run_defragmentation(&self) -> Result<(), DefragmentStopped> {
         self.compactor.idle().await;
         // Relocate first, which may free the memory that the pass needs.
-        self.relocate().await;
+        let is_useful = Relocation::is_useful(&self.state.borrow().mvcc);
+        if is_useful || self.memory.is_some_and(MemoryGuard::is_fragmented) {
+            self.relocate().await;
+        }
         loop {
             let installed = (self.snapshots_installed)();
             rebase::begin_defragment(&mut self.state.borrow_mut().mvcc);

@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use crate::limits::{REBASE_BLEND_BYTES_MAX, REBASE_BLEND_VALUES_MAX};
+use crate::limits::REBASE_BLEND_VALUES_MAX;
 use crate::mvcc::Mvcc;
 use crate::mvcc::boundaries::key_of;
 use crate::mvcc::owned::owned;
@@ -22,7 +22,7 @@ pub(super) fn blended_base(
     others: impl IntoIterator<Item = RecordId>,
 ) -> Option<Bytes> {
     let (size, origin) = (mvcc.log.value(seed).len(), key_of(mvcc, seed));
-    let count_max = REBASE_BLEND_VALUES_MAX.min(REBASE_BLEND_BYTES_MAX / size);
+    let count_max = REBASE_BLEND_VALUES_MAX.min(mvcc.sharing.mode.blend_bytes_max() / size);
     // Each key has one vote, or its versions could outvote all other keys.
     let mut keys = vec![mvcc.log.get(seed).key];
     let mut values = Vec::new();
@@ -34,9 +34,10 @@ pub(super) fn blended_base(
             && !mvcc.boundaries.separate(origin, key_of(mvcc, other))
         {
             keys.push(version.key);
-            values.push(version.value.contiguous());
+            values.push(version.value);
         }
     }
     let base = mvcc.log.value(seed).contiguous();
-    consensus(&mut mvcc.sharing.matcher, &base, &values).map(|bytes| owned(&bytes))
+    let values = values.iter().map(|value| value.contiguous());
+    consensus(&mut mvcc.sharing.matcher, &base, values).map(|bytes| owned(&bytes))
 }

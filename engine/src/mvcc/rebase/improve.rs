@@ -2,30 +2,30 @@
 //!
 //! The pass adds up the memory that the changed values take, in key order. Whenever the sum reaches
 //! the size of a base, the value at hand is the *seed* of a trial. So the work follows the memory
-//! that could be saved, and not the number of values. Trials that fail make the next ones rarer.
+//! that could be saved, and not the number of values. Trials that fail, or save too little for
+//! their work, make the next ones rarer.
 
 use std::collections::VecDeque;
 use std::ops::{ControlFlow, RangeInclusive};
 
-use super::Seeds;
 use super::blend::blended_base;
-use super::trial::{Trial, improved_bytes};
+use super::trial::Trial;
 use super::walk::Walk;
+use super::{Seeds, searched_bytes};
 use crate::Revision;
-use crate::limits::{
-    REBASE_BLEND_DIVISOR, REBASE_PATCH_DIVISOR, REBASE_REACH_RECORDS, REBASE_WALK_RECORDS,
-};
+use crate::limits::{REBASE_REACH_RECORDS, REBASE_SEARCHED_PER_SAVED_MAX, REBASE_WALK_RECORDS};
 use crate::mvcc::Mvcc;
 use crate::mvcc::boundaries::{is_across, key_of, origin_of};
 use crate::mvcc::choice::{Candidates, Choice};
 use crate::mvcc::revision_log::{Bookmark, NO_RECORD, RecordId};
+use crate::mvcc::search_mode::rebased_patch_bytes_max;
 use crate::patch::{Backoff, is_patchable};
 
 /// A seed looks for a better base among this many versions on each side.
 const CANDIDATES_PER_SIDE: usize = 16;
 /// Each failed trial in a row raises the sum that starts the next trial by the size of one value,
 /// up to this many times.
-const FAILURES_MAX: usize = 32;
+const FAILURES_MAX: usize = 128;
 
 /// The progress of the stage.
 #[derive(Debug)]
@@ -42,6 +42,8 @@ pub(super) struct Improve {
     failures: usize,
     backoff: Backoff,
     trial: Option<Trial>,
+    /// What [`searched_bytes`] was when the trial began.
+    searched_before_bytes: u64,
 }
 
 impl Improve {
@@ -56,6 +58,7 @@ impl Improve {
             failures: 0,
             backoff: Backoff::default(),
             trial: None,
+            searched_before_bytes: 0,
         }
     }
 
@@ -64,15 +67,31 @@ impl Improve {
         if let Some(mut trial) = self.trial.take() {
             if trial.step(mvcc, |index| self.window.get(index).map(|(version, _)| *version)) {
                 self.trial = Some(trial);
-            } else if trial.finish(mvcc) {
-                self.failures = 0;
+            } else {
+                self.finish(mvcc, trial);
             }
         } else if self.next < self.ready_count() {
+            self.searched_before_bytes = searched_bytes(mvcc);
             self.trial = self.next_seed(mvcc).and_then(|seed| self.trial_for(mvcc, seed));
         } else {
             return self.advance_window(mvcc);
         }
         true
+    }
+
+    /// The revision below which all records have been seen once this pass has ended, if that was
+    /// `before` when it began.
+    pub(super) fn settled_below(&self, before: Revision) -> Revision {
+        let has_no_gap = self.seeds == Seeds::All && *self.changed.start() <= before;
+        if has_no_gap { *self.changed.end() } else { before }
+    }
+
+    fn finish(&mut self, mvcc: &mut Mvcc, trial: Trial) {
+        let saved_bytes = trial.finish(mvcc);
+        let work_bytes = searched_bytes(mvcc) - self.searched_before_bytes;
+        if saved_bytes * REBASE_SEARCHED_PER_SAVED_MAX > work_bytes {
+            self.failures = 0;
+        }
     }
 
     /// The number of versions in the window that can be a seed, because the window has all the
@@ -126,9 +145,9 @@ impl Improve {
         let key = &mvcc.keys.get(version.key).bytes;
         let attempt = self.backoff.attempt(key, version.value.len())?;
         let value = version.value.contiguous();
-        let bytes_max = improved_bytes(log.bases.cost_bytes(log.stored(seed)));
+        let bytes_max = mvcc.sharing.mode.improved_bytes(log.bases.cost_bytes(log.stored(seed)));
         let mut choice =
-            Choice::new(log, &value, bytes_max.min(value.len() / REBASE_PATCH_DIVISOR));
+            Choice::new(log, &value, bytes_max.min(rebased_patch_bytes_max(value.len())));
         choice.exclude(version.value.bytes);
         let first = index.saturating_sub(CANDIDATES_PER_SIDE);
         let near = (first..=index + CANDIDATES_PER_SIDE).zip(self.window.range(first..));
@@ -152,7 +171,7 @@ impl Improve {
     fn trial_of_new_base(&self, mvcc: &mut Mvcc, seed: RecordId, index: usize) -> Trial {
         let log = &mvcc.log;
         let is_costly = |record: &RecordId| {
-            let bytes_max = log.value(*record).len() / REBASE_BLEND_DIVISOR;
+            let bytes_max = mvcc.sharing.mode.unblended_patch_bytes_max(log.value(*record).len());
             log.stored(*record).own_bytes().len() > bytes_max
         };
         let mut base = None;
@@ -164,7 +183,7 @@ impl Improve {
             base = blended_base(mvcc, seed, voters);
         }
         let version = mvcc.log.get(seed);
-        let base = base.unwrap_or_else(|| version.value.to_bytes());
-        Trial::new(&version, base, key_of(mvcc, seed), index)
+        let trial = |base| Trial::new(&version, base, key_of(mvcc, seed), index);
+        base.map_or_else(|| trial(version.value.to_bytes()), |base| trial(base).of_blend())
     }
 }

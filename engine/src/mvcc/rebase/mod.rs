@@ -43,12 +43,16 @@ pub(super) struct Rebase {
     stage: Option<Stage>,
     /// The last pass has seen the records below this revision.
     seen_below: Revision,
+    /// A pass that has run to its end has seen all records below this revision, old versions too.
+    settled_below: Revision,
     /// Each export of patches holds a clone, so the reference count tells whether one is running.
     pub(super) exports: Arc<()>,
     /// The bytes by which passes have shrunk superseded versions after `ObsoleteBytes` counted
     /// their size. A compaction frees that much less.
     pub(super) history_saved_bytes: u64,
     rewritten_bytes: u64,
+    /// The size of the values that finished trials have searched.
+    tried_bytes: u64,
     /// What removals and moves have freed since the last [`Relocation`] began.
     pub(super) freed_bytes: u64,
     /// The stored size that the memory allows. A replay of the log stops for passes to keep to it.
@@ -106,7 +110,7 @@ pub(crate) fn share_secrets_if_full(mvcc: &mut Mvcc) {
     let is_full = mvcc.rebase.room_bytes.is_some_and(|bytes| mvcc.stored_bytes() > bytes);
     if is_full && !std::mem::replace(&mut mvcc.boundaries.are_secrets_shared, true) {
         mvcc.log.bases.count_change(usize::try_from(mvcc.stored_bytes()).unwrap_or_default());
-        mvcc.rebase.seen_below = Revision(0);
+        (mvcc.rebase.seen_below, mvcc.rebase.settled_below) = (Revision(0), Revision(0));
     }
 }
 
@@ -117,12 +121,19 @@ pub fn begin(mvcc: &mut Mvcc, seeds: Seeds) {
     }
 }
 
-/// Begins a pass over all values. It also replaces every base that is not the value of a stored
-/// version, which removes the last bytes of what was deleted or overwritten, and then compacted.
+/// Begins a pass over all values, whether or not they have changed.
+pub(super) fn begin_thorough(mvcc: &mut Mvcc) {
+    mvcc.rebase.seen_below = Revision(0);
+    begin(mvcc, Seeds::All);
+}
+
+/// Begins a pass that replaces every base that is not the value of a stored version, which removes
+/// the last bytes of what was deleted or overwritten, and then compacted. It also looks for better
+/// bases for all values that no complete pass has seen.
 pub fn begin_defragment(mvcc: &mut Mvcc) {
     abandon(mvcc);
     mvcc.sharing.known = None;
-    mvcc.rebase.seen_below = Revision(0);
+    mvcc.rebase.seen_below = mvcc.rebase.settled_below;
     mvcc.rebase.stage = match mvcc.bases_count() {
         0 => begin_improve(mvcc, Seeds::All),
         _ => Some(Stage::Survey(Walk::default())),
@@ -174,6 +185,11 @@ pub fn rewritten_bytes(mvcc: &Mvcc) -> u64 {
     mvcc.rebase.rewritten_bytes
 }
 
+/// The size of all values for which puts and passes have searched a patch.
+pub(super) fn searched_bytes(mvcc: &Mvcc) -> u64 {
+    mvcc.rebase.tried_bytes + mvcc.sharing.matcher.searched_bytes()
+}
+
 /// Whether a new version of `key` may use the base of `record`. It may not across a boundary
 /// between readers. It may use a base that a defragmentation is replacing only if the pass has
 /// yet to reach the key.
@@ -196,7 +212,10 @@ fn stage_after(mvcc: &mut Mvcc, stage: &Stage) -> Option<Stage> {
             mvcc.log.bases.end_retirement();
             begin_improve(mvcc, Seeds::All)
         }
-        Stage::Improve(_) => None,
+        Stage::Improve(improve) => {
+            mvcc.rebase.settled_below = improve.settled_below(mvcc.rebase.settled_below);
+            None
+        }
     }
 }
 

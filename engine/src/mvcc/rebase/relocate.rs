@@ -11,7 +11,8 @@ use bytes::Bytes;
 
 use crate::Revision;
 use crate::limits::{
-    REBASE_DUE_BYTES_MIN, REBASE_DUE_DIVISOR, REBASE_WALK_RECORDS, RELOCATED_BYTES_MAX,
+    DEFRAGMENT_RELOCATION_DIVISOR, REBASE_DUE_BYTES_MIN, REBASE_DUE_DIVISOR, REBASE_WALK_RECORDS,
+    RELOCATED_BYTES_MAX,
 };
 use crate::mvcc::Mvcc;
 use crate::mvcc::bases::{BaseId, Stored};
@@ -32,6 +33,12 @@ impl Relocation {
     pub fn is_due(mvcc: &Mvcc) -> bool {
         mvcc.rebase.freed_bytes
             >= REBASE_DUE_BYTES_MIN.max(mvcc.stored_bytes() / REBASE_DUE_DIVISOR)
+    }
+
+    /// As [`Relocation::is_due`], with the lower threshold of a defragmentation.
+    #[must_use]
+    pub fn is_useful(mvcc: &Mvcc) -> bool {
+        mvcc.rebase.freed_bytes >= mvcc.stored_bytes() / DEFRAGMENT_RELOCATION_DIVISOR
     }
 
     /// Begins to relocate all that is stored now.

@@ -6,18 +6,19 @@
 use bytes::Bytes;
 
 use super::move_value;
-use crate::limits::{
-    REBASE_GAIN_DIVISOR, REBASE_PATCH_DIVISOR, REBASE_TRIAL_BYTES_MAX, REBASE_WALK_RECORDS,
-};
+use crate::limits::REBASE_WALK_RECORDS;
 use crate::mvcc::Mvcc;
 use crate::mvcc::bases::{BASE_BYTES, BaseId, Stored};
 use crate::mvcc::boundaries::{crosses, key_of};
 use crate::mvcc::choice::{StoredPatch, may_fit, patch_bytes, to_store};
 use crate::mvcc::revision_log::{Bookmark, FullRevision, RecordId, RevisionLog, Version};
+use crate::mvcc::search_mode::{SearchMode, rebased_patch_bytes_max};
 use crate::patch::Matcher;
 
 /// A trial ends on one side after this many searches in a row that gain nothing.
 const MISSES_MAX: usize = 4;
+/// A base counts as changed if a trial brings it more than 1/n of its values.
+const MOVED_DIVISOR: usize = 1024;
 
 /// A base, and the patches against it so far.
 #[derive(Debug)]
@@ -25,6 +26,7 @@ pub(super) struct Trial {
     base: Bytes,
     /// The key from which `base` comes.
     origin: Bytes,
+    is_blend: bool,
     /// A matcher of its own, so that `base` is indexed only once.
     matcher: Matcher,
     /// The version that has `base` as its base or as its value.
@@ -44,17 +46,13 @@ struct Move {
     patch: StoredPatch,
 }
 
-/// The size to which `bytes` must at least shrink for a rewrite to be worthwhile.
-pub(super) fn improved_bytes(bytes: usize) -> usize {
-    bytes - bytes.div_ceil(REBASE_GAIN_DIVISOR)
-}
-
 impl Trial {
     pub(super) fn new(source: &Version<'_>, base: Bytes, origin: &Bytes, seed: usize) -> Trial {
         let source = (source.main, source.sub);
         Trial {
             base,
             origin: origin.clone(),
+            is_blend: false,
             matcher: Matcher::default(),
             source,
             seed,
@@ -65,10 +63,17 @@ impl Trial {
         }
     }
 
+    /// Marks the base as a blend, which must save much in an import too. A blend that saves little
+    /// probably had too few votes, and would keep a better one from saving enough later.
+    pub(super) fn of_blend(self) -> Trial {
+        Trial { is_blend: true, ..self }
+    }
+
     /// Searches for at most one patch. Returns false if the trial is ready to finish.
     pub(super) fn step(&mut self, mvcc: &Mvcc, window: impl Fn(usize) -> Option<Bookmark>) -> bool {
+        let bytes_max = mvcc.sharing.mode.trial_bytes_max(self.base.len());
         for _ in 0..REBASE_WALK_RECORDS {
-            let is_open = self.misses < MISSES_MAX && self.patches_bytes < REBASE_TRIAL_BYTES_MAX;
+            let is_open = self.misses < MISSES_MAX && self.patches_bytes < bytes_max;
             let Some(version) = window(self.next).filter(|_| is_open) else { return false };
             let has_gained = self.try_version(mvcc, version);
             if let Some(has_gained) = has_gained {
@@ -88,10 +93,11 @@ impl Trial {
         true
     }
 
-    /// Moves the values if that saves enough, and returns whether it has.
-    pub(super) fn finish(self, mvcc: &mut Mvcc) -> bool {
+    /// Moves the values if that saves enough, and returns the bytes that it has saved.
+    pub(super) fn finish(self, mvcc: &mut Mvcc) -> u64 {
+        mvcc.rebase.tried_bytes += self.matcher.searched_bytes();
         let log = &mvcc.log;
-        let Some(source) = log.record_at(self.source) else { return false };
+        let Some(source) = log.record_at(self.source) else { return 0 };
         let is_stored = std::ptr::eq(&raw const **log.value(source).bytes, &raw const *self.base)
             && !crosses(mvcc, source);
         let base_bytes = match log.stored(source) {
@@ -99,34 +105,39 @@ impl Trial {
             Stored::Whole(_) if is_stored => BASE_BYTES,
             _ => BASE_BYTES + self.base.len() as u64,
         };
-        let (moves, freed_bytes) = select(log, self.patches);
+        let mode = if self.is_blend { SearchMode::Serving } else { mvcc.sharing.mode };
+        let (moves, freed_bytes) = select(log, mvcc.sharing.mode, self.patches);
         let patches_bytes: usize = moves.iter().map(|it| patch_bytes(&it.patch)).sum();
         // A boundary may have come since the patches were made.
         let is_across = |it: &Move| mvcc.boundaries.separate(&self.origin, key_of(mvcc, it.record));
-        if base_bytes + patches_bytes as u64 >= improved_bytes(freed_bytes) as u64
+        if base_bytes + patches_bytes as u64 >= mode.improved_bytes(freed_bytes) as u64
             || moves.iter().any(is_across)
         {
-            return false;
+            return 0;
         }
+        let saved_bytes = (freed_bytes - patches_bytes) as u64 - base_bytes;
         let base = if is_stored {
             mvcc.base_of(source)
         } else {
             mvcc.log.bases.insert(self.base, self.origin)
         };
-        let stored_bytes = mvcc.stored_bytes();
+        let (stored_bytes, moved_count) = (mvcc.stored_bytes(), moves.len());
         for Move { record, patch, .. } in moves {
             move_value(mvcc, record, Stored::Shared { base, patch });
         }
-        // One improvement often allows another, so the next pass looks at these values again.
-        mvcc.log.bases.mark_changed(base, stored_bytes.saturating_sub(mvcc.stored_bytes()));
-        true
+        // One improvement often allows another, so the next pass looks at the base's values again,
+        // unless hardly any of them are new to it.
+        if moved_count > mvcc.log.bases.uses(base) / MOVED_DIVISOR {
+            mvcc.log.bases.mark_changed(base, stored_bytes.saturating_sub(mvcc.stored_bytes()));
+        }
+        saved_bytes
     }
 
     /// Returns whether the version would take less memory; `None` if it is not worth a search.
     fn try_version(&mut self, mvcc: &Mvcc, version: Bookmark) -> Option<bool> {
         let record = mvcc.log.resolve(version)?;
         let value = mvcc.log.value(record);
-        let bytes_max = value.len() / REBASE_PATCH_DIVISOR;
+        let bytes_max = rebased_patch_bytes_max(value.len());
         if value.bytes.as_ptr() == self.base.as_ptr()
             || !may_fit(self.base.len(), value.len(), bytes_max)
             || mvcc.boundaries.separate(&self.origin, key_of(mvcc, record))
@@ -141,20 +152,25 @@ impl Trial {
         let bytes = patch_bytes(&patch);
         self.patches.push((version, patch));
         self.patches_bytes += bytes;
-        Some(bytes < improved_bytes(mvcc.log.bases.cost_bytes(mvcc.log.stored(record))))
+        let old_bytes = mvcc.log.bases.cost_bytes(mvcc.log.stored(record));
+        Some(bytes < mvcc.sharing.mode.improved_bytes(old_bytes))
     }
 }
 
 /// Selects the moves that save memory, and returns them with the size of what they free. A patch
 /// may grow if its old base is freed in return.
-fn select(log: &RevisionLog, patches: Vec<(Bookmark, StoredPatch)>) -> (Vec<Move>, usize) {
+fn select(
+    log: &RevisionLog,
+    mode: SearchMode,
+    patches: Vec<(Bookmark, StoredPatch)>,
+) -> (Vec<Move>, usize) {
     let mut all = Vec::from_iter(patches.into_iter().filter_map(|(version, patch)| {
         let record = log.resolve(version)?;
         let old = log.stored(record);
         Some(Move { record, old_base: old.base(), old_bytes: old.own_bytes().len(), patch })
     }));
     all.sort_by_key(|it| it.old_base);
-    let gains = |it: &Move| patch_bytes(&it.patch) < improved_bytes(it.old_bytes);
+    let gains = |it: &Move| patch_bytes(&it.patch) < mode.improved_bytes(it.old_bytes);
     let (mut emptied, mut freed_bytes) = (Vec::new(), 0);
     for group in all.chunk_by(|one, other| one.old_base == other.old_base) {
         let is_complete = |base: &BaseId| log.bases.uses(*base) == group.len();
@@ -162,7 +178,8 @@ fn select(log: &RevisionLog, patches: Vec<(Bookmark, StoredPatch)>) -> (Vec<Move
         let others = || group.iter().filter(|it| !gains(it));
         let base_bytes = log.bases.bytes(base).len();
         let old_bytes = base_bytes + others().map(|it| it.old_bytes).sum::<usize>();
-        if others().map(|it| patch_bytes(&it.patch)).sum::<usize>() < improved_bytes(old_bytes) {
+        if others().map(|it| patch_bytes(&it.patch)).sum::<usize>() < mode.improved_bytes(old_bytes)
+        {
             emptied.push(Some(base));
             freed_bytes += base_bytes;
         }

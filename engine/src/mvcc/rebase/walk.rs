@@ -5,8 +5,9 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 
 use crate::limits::REBASE_WALK_RECORDS;
+use crate::mvcc::prefetch::PrefetchingWalk;
 use crate::mvcc::revision_log::{FullRevision, NO_RECORD, RecordId, Version};
-use crate::mvcc::{End, KeyRange, Mvcc};
+use crate::mvcc::{End, KeyRange, Mvcc, Values};
 
 /// The key and the revision of the last record that was visited.
 #[derive(Debug, Default)]
@@ -29,7 +30,8 @@ impl Walk {
     ) -> bool {
         let rest = KeyRange { start: self.key.clone(), end: End::Unbounded };
         let mut left = REBASE_WALK_RECORDS;
-        for (place, (id, _)) in mvcc.tree.walk(&mvcc.keys, &rest).enumerate() {
+        let keys = PrefetchingWalk::new(mvcc, mvcc.tree.walk(&mvcc.keys, &rest), Values::KeysOnly);
+        for (place, id) in keys.enumerate() {
             let key = mvcc.keys.get(id);
             let mut record = key.head;
             if place == 0 && key.bytes == self.key {

@@ -211,6 +211,73 @@ fn values_stay_small_when_their_original_is_gone() {
     assert!(restored.stored_bytes() < stored_max, "{} {stored_max}", restored.stored_bytes());
 }
 
+/// Builds a store with one version of each of `count` keys, which come in scattered order.
+fn built(count: u64, value: impl Fn(u64) -> Vec<u8>) -> Mvcc {
+    let revision = Revision(1 + count.cast_signed());
+    let mut builder = Builder::new(revision, Revision::NEVER).expect("valid");
+    for place in 0..count {
+        let (index, main) = (place * 7919 % count, Revision(2 + place.cast_signed()));
+        let (key, value, kind) = (&key(index), &value(index), Kind::Put);
+        let change =
+            Change { main, sub: 0, kind, create: main, version: 1, lease: NO_LEASE, key, value };
+        builder.push(change).expect("valid");
+    }
+    let mvcc = builder.finish();
+    mvcc.check();
+    mvcc
+}
+
+/// A store has the original of many values as their base, but a restore lacks it. The restored
+/// store must be no larger, also if a running server could not blend such large values in one step,
+/// or if the values differ so little that it would not try.
+#[test]
+fn a_restore_without_the_original_is_no_larger() {
+    const FIELD_BYTES: usize = 600;
+    for (count, size, changed_below) in [(40, 300_000, 50), (24, 600_000, 50), (200, 30_000, 12)] {
+        let original = noise(0, size);
+        let value = |index: u64| {
+            let mut value = original.clone();
+            let draws = noise(1 + index, size / FIELD_BYTES).into_iter().zip(0..);
+            for (field, (draw, number)) in value.chunks_mut(FIELD_BYTES).zip(draws) {
+                if draw < changed_below {
+                    field[100..].copy_from_slice(&noise((1 + index) << 16 | number, 500));
+                }
+            }
+            value
+        };
+        let mut source = Mvcc::new();
+        put(&mut source, b"/original", &original);
+        (0..count).for_each(|index| _ = put(&mut source, &key(index), &value(index)));
+        let (before, after) = (source.stored_bytes(), built(count, value).stored_bytes());
+        assert!(after < before * 101 / 100, "values of {size} bytes: {before} became {after}");
+    }
+}
+
+/// A list of records with one structure. Two such lists share about half of their bytes.
+fn records(seed: u64) -> Vec<u8> {
+    let own = noise(seed, 15 * 28);
+    let records = own.chunks(28).map(|own| [own, &noise(0, 40)].concat());
+    records.flatten().collect()
+}
+
+/// No base is much better than another for these values, so an import must search little more than
+/// once for each. A defragmentation then searches only around what has changed.
+#[test]
+fn values_without_a_best_base_are_searched_about_once() {
+    let mut mvcc = built(4000, |index| records(1 + index));
+    let (size, searched) = (mvcc.size_bytes(), rebase::searched_bytes(&mvcc));
+    assert!(mvcc.stored_bytes() < size * 3 / 5, "{} of {size}", mvcc.stored_bytes());
+    assert!(searched < 2 * size, "{searched} for {size}");
+    let [_, second] = [(); 2].map(|()| {
+        let before = rebase::searched_bytes(&mvcc);
+        put(&mut mvcc, &key(7), &records(7777));
+        rebase::begin_defragment(&mut mvcc);
+        rebase::complete(&mut mvcc);
+        rebase::searched_bytes(&mvcc) - before
+    });
+    assert!(second < size / 100, "{second} for {size}");
+}
+
 #[test]
 fn no_pass_is_due_for_values_that_share_nothing_or_may_not() {
     let (mut random, mut unshared) = (Mvcc::new(), Mvcc::new());
