@@ -61,5 +61,5 @@ pub use server::scratch::{Scratch, sync_file_system};
 pub use server::{LARGE_QUOTA, Profile, Server};
 pub use stalls::Stalls;
 pub use tail::QuietClient;
-pub use values::{Kind, PARAMETER as VALUES_PARAMETER, POD, random};
+pub use values::{Kind, PARAMETER as VALUES_PARAMETER, POD, json, random};
 pub use workloads::{Workload, failure};

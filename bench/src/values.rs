@@ -1,7 +1,7 @@
 //! The one generator of written values.
 //!
 //! A server may store similar values as patches, so what two values share is part of a workload.
-//! Here they share only what their [`Kind`] or [`Likeness`] says, and none of them compresses.
+//! Here they share only what their [`Kind`] or [`Likeness`] says. Only [`json`] compresses.
 
 use std::fmt;
 use std::hash::{DefaultHasher, Hasher};
@@ -78,6 +78,17 @@ pub const EVENT: Likeness =
 /// Returns a value that shares no 16 bytes with any other.
 pub fn random(size: usize) -> Bytes {
     expand(fresh_seed(), size).into()
+}
+
+/// Returns a list of objects in JSON. Two such values share only the short names of their fields.
+pub fn json(size: usize) -> Bytes {
+    let mut text = String::from("[");
+    while text.len() < size {
+        let (id, port) = (fastrand::u64(..), fastrand::u16(..));
+        text += &format!(r#"{{"containerID":"{id:x}","ready":true,"port":{port}}},"#);
+    }
+    text.truncate(size);
+    text.into()
 }
 
 impl Kind {

@@ -8,8 +8,8 @@ use rustix::process::Signal;
 
 use crate::measures::{
     CPU, DURATION, FAILED, MEDIAN_SLOWDOWN, P50, P99, P999, RATE, RESIDENT, SLOWDOWN, Subject,
-    device, failover, four_shards, idle_connections, interference, large_store, loads, slow_disk,
-    snapshot, start,
+    device, failover, features, four_shards, idle_connections, interference, large_store, loads,
+    slow_disk, snapshot, start,
 };
 use crate::targets::Target::{NoneAtAll, OursMax, OursMin, RatioMax, RatioMin};
 use crate::targets::{Quantity, Target};
@@ -40,6 +40,9 @@ type Take = fn(&mut Subject) -> io::Result<Vec<Figure>>;
 const OURS: &[Product] = &[Product::Ringbolt];
 /// Twelve shards and the client may share two cores, which must not cause an election.
 const LONG_TIMEOUT: &str = "--election-timeout=3000";
+
+/// Every connection is served by another shard than the keyspace's own.
+const RELAYED: &[&str] = &["--shards=4", "--home-connections=0"];
 
 const MEASURES: &[Measure] = &[
     // One client shows latency, and many show throughput: connections × calls in flight on each.
@@ -102,6 +105,19 @@ const MEASURES: &[Measure] = &[
     by_default("idle connections, a watcher each", idle_connections::measure)
         .on(OURS)
         .with_targets(&[(RESIDENT, OursMax(500.0)), (MEDIAN_SLOWDOWN, OursMax(1.1))]),
+    feature("feature, get of a key's oldest version", features::oldest_version),
+    feature("feature, count at an old revision", features::old_count),
+    feature("feature, 500 watchers resume on few keys", features::rare_watchers),
+    feature("feature, HashKV", features::hash),
+    feature("feature, defrag", features::defragment),
+    feature("feature, put of 1.4 MB", features::large_put),
+    Measure {
+        ringbolt_flags: RELAYED,
+        ..feature("feature, relayed get of 1.4 MB", features::large_get)
+    },
+    Measure { ringbolt_flags: RELAYED, ..feature("feature, relayed stream", features::stream) },
+    on_request("feature, restore", features::restore)
+        .with_targets(&[(features::RESTORE_RATE, OursMin(200.0))]),
     on_request("device bytes, safe", device::measure).with_targets(&[
         (device::BY_PROCESS, RatioMax(1.2)),
         (device::ON_DEVICE, RatioMax(1.2)),
@@ -202,6 +218,11 @@ const fn on_request(name: &'static str, take: Take) -> Measure {
 
 const fn by_default(name: &'static str, take: Take) -> Measure {
     Measure { is_default: true, ..on_request(name, take) }
+}
+
+/// Returns a measure of one operation, which must take half of etcd's CPU time, and no more time.
+const fn feature(name: &'static str, take: Take) -> Measure {
+    on_request(name, take).with_targets(&[(CPU, RatioMax(0.5)), (features::TIME, RatioMax(1.0))])
 }
 
 impl Measure {

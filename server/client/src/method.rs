@@ -22,6 +22,8 @@ pub const LEASE_REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
 pub const LEASE_KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
 /// `Maintenance.Status`.
 pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+/// `Maintenance.Defragment`.
+pub const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
 /// `Maintenance.HashKV`.
 pub const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
 /// `Cluster.MemberList`.

@@ -3,6 +3,7 @@
 mod checkpoint;
 pub mod device;
 pub mod failover;
+pub mod features;
 pub mod four_shards;
 pub mod idle_connections;
 pub mod interference;
