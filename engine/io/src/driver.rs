@@ -20,7 +20,7 @@ use bytes::Bytes;
 
 use crate::buffer::AlignedBuffer;
 use crate::disk::{Durability, FileSystemKind, OpenFlags};
-use crate::net::{Address, ClientAddress, ListenOptions};
+use crate::net::{Address, ClientAddress, ListenOptions, Segments};
 use crate::time::{MonoTime, WallTime};
 
 /// Identifies a submitted operation within its shard.
@@ -311,6 +311,12 @@ pub trait Driver {
     }
     /// Lends the socket of a stream to `visit`, unless the driver does not use real sockets.
     fn with_socket(&self, _stream: HandleId, _visit: &mut dyn FnMut(&socket2::Socket)) {}
+    /// The kernel's counts of a stream's TCP segments, if it keeps any.
+    fn segments(&self, stream: HandleId) -> Option<Segments> {
+        let mut segments = None;
+        self.with_socket(stream, &mut |socket| segments = crate::system::sockets::segments(socket));
+        segments
+    }
     /// Removes an idle stream from this driver and returns its socket. Returns `None` if the
     /// stream cannot be moved.
     fn detach(&self, _stream: HandleId) -> Option<OwnedFd> {

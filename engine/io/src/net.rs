@@ -213,6 +213,13 @@ impl Stream {
         buffers
     }
 
+    /// Returns the kernel's counts of TCP segments, or `None` for a Unix socket and on a kernel
+    /// that keeps none. This costs one system call.
+    #[must_use]
+    pub fn segments(&self) -> Option<Segments> {
+        self.inner.io.driver().segments(self.inner.stream)
+    }
+
     fn with_socket(&self, mut visit: impl FnMut(&socket2::Socket)) {
         self.inner.io.driver().with_socket(self.inner.stream, &mut visit);
     }
@@ -225,4 +232,14 @@ pub struct SocketBuffers {
     pub receive_bytes: usize,
     /// Memory for data that was written but has not reached the other side yet.
     pub send_bytes: usize,
+}
+
+/// The kernel's counts for a TCP connection. The remote kernel acknowledges segments even while the
+/// remote process is paused, so they show whether that machine is alive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Segments {
+    /// All segments that have arrived, including bare acknowledgements. The count may wrap around.
+    pub received: u64,
+    /// The segments that have been sent and not acknowledged.
+    pub unacknowledged: u64,
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::core::{ShardRef, Shared};
 use crate::driver::{Done, Driver, HandleId, Op, RemoteWaker, Token};
-use crate::net::{Address, ListenOptions};
+use crate::net::{Address, ListenOptions, Segments};
 use crate::time::{MonoTime, WallTime};
 
 /// Connects one shard to the simulated world. After a crash it ignores all operations, so dropping
@@ -57,6 +57,10 @@ impl Driver for SimDriver {
         if core.is_current(self.shard) {
             core.shutdown(stream);
         }
+    }
+
+    fn segments(&self, stream: HandleId) -> Option<Segments> {
+        self.core.borrow_mut().segments(stream)
     }
 
     fn listen(

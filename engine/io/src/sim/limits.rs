@@ -8,6 +8,12 @@ pub const FILE_BYTES_MAX: u64 = 4 << 30;
 pub const WINDOW_BYTES: usize = 256 * 1024;
 /// The unit in which a bandwidth-limited link transmits.
 pub const SEGMENT_BYTES: usize = 4096;
+/// How long a kernel delays an acknowledgement. Linux does so at worst, and the simulation always.
+pub(super) const ACKNOWLEDGEMENT_DELAY_NS: u64 = 40_000_000;
+/// The time until a lost packet is sent again, as in Linux. It doubles if that packet is lost too.
+pub(super) const RETRANSMISSION_NS: u64 = 200_000_000;
+/// A packet is lost at most this many times in a row.
+pub(super) const RETRANSMISSIONS_MAX: usize = 8;
 /// Length of a listener's accept queue. Further connections are refused.
 pub const BACKLOG_MAX: usize = 128;
 /// Maximum steps at one instant of virtual time. More indicate a task that wakes itself forever.

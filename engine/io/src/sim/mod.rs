@@ -32,7 +32,8 @@
 //! cut link, data waits until the link is healed, as with TCP retransmission. The connections of a
 //! killed process close immediately. After a power loss, the remote ends notice nothing until they
 //! send to the restarted machine. A connect to a machine whose process is down is refused.
-//! [`LinkShape`] adds latency to a link, or limits its bandwidth and send buffers.
+//! [`LinkShape`] adds latency to a link, loses packets, or limits its bandwidth and send buffers.
+//! A machine acknowledges segments while it has power, even if its process is paused.
 //!
 //! Clocks. Each machine has its own monotonic and wall clock, which can drift or jump.
 //! Monotonic time restarts after a power loss. Work takes time: a shard is busy for a moment after
@@ -66,6 +67,7 @@ mod driver;
 pub mod limits;
 mod net;
 mod rng;
+mod segments;
 #[cfg(test)]
 mod tests;
 mod trace;

@@ -2,7 +2,8 @@
 //!
 //! A connection has two ends: 0 connects and 1 accepts. Each end has a pipeline of packets in
 //! transit to it, which arrive in order, each with a random latency. On a cut link they wait until
-//! it is healed, as with TCP retransmission. Machine m has the address 10.0.0.(m+1).
+//! it is healed, as with TCP retransmission. A lost packet arrives late, and holds up those behind
+//! it. Machine m has the address 10.0.0.(m+1).
 //!
 //! On a *narrow* link, one with limited bandwidth, packets first wait in the sender's buffer. Each
 //! connection has one segment on the wire at a time, so connections share the link equally.
@@ -15,19 +16,26 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::core::{Core, Event, ShardRef};
-use super::limits::{BACKLOG_MAX, SEGMENT_BYTES, WINDOW_BYTES};
+use super::limits::{
+    ACKNOWLEDGEMENT_DELAY_NS, BACKLOG_MAX, RETRANSMISSION_NS, RETRANSMISSIONS_MAX, SEGMENT_BYTES,
+    WINDOW_BYTES,
+};
+use super::segments::Counters;
 use super::world::nanos;
 use crate::driver::{Done, HandleId, Token};
 use crate::limits::READ_BYTES_MAX;
-use crate::net::{Address, ClientAddress};
+use crate::net::{Address, ClientAddress, Segments};
 
-/// Extra latency and a bandwidth limit for one direction of a link. The default has neither.
+/// Extra latency, a bandwidth limit and packet loss for one direction of a link. The default has
+/// none of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkShape {
     /// Added to the latency of every packet.
     pub latency: Duration,
     /// Limits the link's bandwidth.
     pub bandwidth: Option<Bandwidth>,
+    /// The probability that a packet or an acknowledgement is lost, in parts per million.
+    pub loss_ppm: u32,
 }
 
 /// The bandwidth limit of a link.
@@ -87,6 +95,7 @@ struct End {
     unread_bytes: usize,
     last_arrival: u64,
     stalled: usize,
+    segments: Counters,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -245,8 +254,11 @@ impl Core {
 
     /// Schedules the arrival of a packet that has left its sender.
     fn propagate(&mut self, id: u64, end: usize, packet: Packet) {
-        let added = nanos(self.net.shape_towards(id, end).latency);
+        let shape = self.net.shape_towards(id, end);
+        let losses = (0..RETRANSMISSIONS_MAX).take_while(|_| self.is_lost(shape)).count();
+        let added = nanos(shape.latency) + RETRANSMISSION_NS * ((1 << losses) - 1);
         let latency = self.rng.between(self.config.net_ns) + added;
+        self.count_sent(id, end, (losses == 0).then_some(latency));
         let now = self.now;
         let Some(connection) = self.net.connections.get_mut(&id) else { return };
         let target = &mut connection.ends[end];
@@ -254,6 +266,29 @@ impl Core {
         target.last_arrival = target.last_arrival.max(now + latency);
         let wait = target.last_arrival - now;
         self.schedule(wait, Event::Net(NetEvent::Arrived { connection: id, end }));
+    }
+
+    fn is_lost(&mut self, shape: LinkShape) -> bool {
+        shape.loss_ppm > 0 && self.rng.chance(shape.loss_ppm)
+    }
+
+    /// Counts a segment for `end` at its sender. Without a `latency`, the segment is lost.
+    fn count_sent(&mut self, id: u64, end: usize, latency: Option<u64>) {
+        let back = self.net.shape_towards(id, 1 - end);
+        let is_lost = self.is_lost(back);
+        let Some(connection) = self.net.connections.get_mut(&id) else { return };
+        let is_cut = (0..2).any(|end| self.net.cut.contains(&connection.link_towards(end)));
+        let is_answered = !is_lost && !is_cut && !connection.ends[end].closed;
+        let back_ns = ACKNOWLEDGEMENT_DELAY_NS + nanos(back.latency) + self.config.net_ns.1;
+        let acknowledged_at = latency.filter(|_| is_answered).map(|it| self.now + it + back_ns);
+        connection.ends[1 - end].segments.note_sent(self.now, acknowledged_at);
+    }
+
+    pub(super) fn segments(&mut self, stream: HandleId) -> Option<Segments> {
+        let (id, end) = self.net.streams.get(&stream)?;
+        let connection = self.net.connections.get_mut(id)?;
+        let is_tcp = matches!(connection.address, Address::Tcp(_));
+        is_tcp.then(|| connection.ends[*end].segments.read(self.now))
     }
 
     pub(super) fn net_event(&mut self, event: NetEvent) {
@@ -282,6 +317,7 @@ impl Core {
             return;
         }
         let Some(packet) = target.pipeline.pop_front() else { return };
+        target.segments.note_received();
         match packet {
             Packet::Syn => self.handle_syn(id),
             Packet::SynAck(accepted) => self.connected(id, accepted),
@@ -613,6 +649,7 @@ impl End {
             unread_bytes: 0,
             last_arrival: 0,
             stalled: 0,
+            segments: Counters::default(),
         }
     }
 }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use socket2::{Domain, SockAddr, Socket, TcpKeepalive, Type};
 
 use crate::limits::{LISTEN_BACKLOG, TCP_KEEPALIVE, UNIX_SEND_BUFFER_BYTES};
-use crate::net::{Address, ClientAddress, ListenOptions, SocketBuffers};
+use crate::net::{Address, ClientAddress, ListenOptions, Segments, SocketBuffers};
 
 const KEEPALIVE: TcpKeepalive =
     TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
@@ -289,6 +289,23 @@ pub(crate) fn buffers(socket: &Socket) -> SocketBuffers {
     // A Unix socket counts what it has sent as allocated, and a TCP socket as queued.
     let [receive_bytes, _, allocated, _, _, queued] = fields.map(|bytes| bytes as usize);
     SocketBuffers { receive_bytes, send_bytes: allocated.max(queued) }
+}
+
+/// Counts the segments of a TCP socket (TCP_INFO, `tcp(7)`). The handshake has brought at least
+/// one, so a count of zero means another kind of socket, or a sandbox that leaves the field empty.
+pub(crate) fn segments(socket: &Socket) -> Option<Segments> {
+    let mut info = MaybeUninit::<libc::tcp_info>::zeroed();
+    let mut length = libc::socklen_t::try_from(size_of::<libc::tcp_info>()).ok()?;
+    // SAFETY: the pointer refers to `length` writable bytes, and any bytes are a valid `tcp_info`.
+    // A failure leaves them zero.
+    // JUSTIFICATION: neither rustix nor socket2 wraps this option.
+    let info = unsafe {
+        let (number, into) = (socket.as_raw_fd(), info.as_mut_ptr().cast());
+        libc::getsockopt(number, libc::IPPROTO_TCP, libc::TCP_INFO, into, &raw mut length);
+        info.assume_init()
+    };
+    let (received, unacknowledged) = (info.tcpi_segs_in.into(), info.tcpi_unacked.into());
+    (received > 0).then_some(Segments { received, unacknowledged })
 }
 
 /// Returns the pid, uid and gid of a Unix socket's client (`unix(7)` SO_PEERCRED). The pid is 0 if

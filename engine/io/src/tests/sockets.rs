@@ -303,3 +303,22 @@ fn a_cancelled_accept_loses_no_connection() {
         }
     });
 }
+
+/// The remote kernel acknowledges a segment although no task reads it. A Unix socket has no counts.
+#[test]
+fn segments_are_acknowledged_without_a_reader() {
+    on_each_driver(|io, directory| async move {
+        let (client, _server) = pair(&io, &local()).await;
+        let before = client.segments().unwrap().received;
+        client.write(vec![Bytes::from_static(b"ping")]).await.unwrap();
+        let acknowledged = async {
+            while client.segments().is_none_or(|it| it.received == before || it.unacknowledged > 0)
+            {
+                io.sleep(Duration::from_millis(1)).await;
+            }
+        };
+        io.timeout(TIMEOUT, acknowledged).await.expect("an acknowledgement");
+        let (client, _server) = pair(&io, &Address::Unix(directory.join("s"))).await;
+        assert_eq!(client.segments(), None);
+    });
+}

@@ -156,7 +156,7 @@ fn impose(run: &mut Run, handicap: Handicap, node: usize, leader: usize) -> Dura
         Handicap::HungDisk => run.sicken(node, Fault::HungDisk, UNTIL_HEALED),
         Handicap::Distant => {
             let latency = Duration::from_millis(run.rng.between(DISTANT_MS));
-            run.shape_links(node, UNTIL_HEALED, LinkShape { latency, bandwidth: None });
+            run.shape_links(node, UNTIL_HEALED, LinkShape { latency, ..LinkShape::default() });
         }
         Handicap::Stalling => {}
     }

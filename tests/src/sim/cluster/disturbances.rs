@@ -115,7 +115,7 @@ impl Disturbances {
                 Remedy::RestoreLink(from, to) => {
                     let latency = self.zones.get(&(from, to)).copied().unwrap_or_default();
                     world.shape_link(MachineId(from), MachineId(to), |it| {
-                        *it = LinkShape { latency, bandwidth: None }
+                        *it = LinkShape { latency, ..LinkShape::default() }
                     });
                 }
                 Remedy::EndResets => world.set_reset_ppm(0),

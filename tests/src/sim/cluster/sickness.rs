@@ -63,7 +63,7 @@ impl Run {
             }
             Fault::SlowLink => {
                 let latency = Duration::from_millis(self.rng.between(LATENCY_MS));
-                self.shape_links(node, span, LinkShape { latency, bandwidth: None });
+                self.shape_links(node, span, LinkShape { latency, ..LinkShape::default() });
             }
             Fault::NarrowLink => {
                 let shape = narrow(self.rng.between(BYTES_PER_S));
@@ -118,5 +118,5 @@ pub(super) fn narrow(bytes_per_s: u64) -> LinkShape {
     let send_buffer_bytes =
         usize::try_from(bytes_per_s / SEND_BUFFERS_PER_S).expect("a small buffer");
     let bandwidth = Some(Bandwidth { bytes_per_s, send_buffer_bytes });
-    LinkShape { latency: Duration::ZERO, bandwidth }
+    LinkShape { bandwidth, ..LinkShape::default() }
 }
