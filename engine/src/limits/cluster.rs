@@ -110,6 +110,30 @@ pub const FAILOVER_STAGGER: Duration = Duration::from_millis(15);
 pub const FAILOVER_RETRY: Duration = Duration::from_millis(50);
 /// How long those followers give an election that has begun to finish.
 pub const FAILOVER_ELECTION_TIME: Duration = Duration::from_millis(250);
+/// A follower pings a silent leader in intervals of this fraction of the election timeout.
+pub const DETECTOR_INTERVAL_DIVISOR: u32 = 50;
+/// The shortest interval of those pings. Linux delays an acknowledgement by up to 40 ms, and the
+/// [`DETECTOR_ROUNDS`] must leave time for several.
+pub const DETECTOR_INTERVAL_MIN: Duration = Duration::from_millis(20);
+/// A leader is suspected after this many rounds of pings in which no segment has arrived.
+pub const DETECTOR_ROUNDS: u32 = 8;
+/// A suspicion also needs this many segments that were sent and not acknowledged. Under load, the
+/// first retransmission timeout comes after a few rounds, and the kernel then sends no more pings.
+pub const DETECTOR_SEGMENTS_MIN: u64 = 4;
+/// A peer repeats its suspicion in every round. The suspicion lapses after this many rounds.
+pub const DETECTOR_SUSPICION_ROUNDS: u32 = 3;
+/// A leader whose round trip exceeds this fraction of the election timeout is not watched.
+pub const DETECTOR_ROUND_TRIP_DIVISOR: u32 = 100;
+/// A member whose WAL writes exceed this fraction of the election timeout suspects no leader. Its
+/// election would take longer than most drop-outs.
+pub const DETECTOR_WRITE_TIME_DIVISOR: u32 = 10;
+/// A leader that answers again within this many election timeouts was given up wrongly. That allows
+/// for the growing pauses between TCP's retransmissions.
+pub const DETECTOR_RETURN_TIMEOUTS: u32 = 3;
+/// For how many election timeouts the detector is off after its first wrong verdict.
+pub const DETECTOR_BACKOFF_TIMEOUTS: u32 = 300;
+/// How many times further wrong verdicts double that backoff.
+pub const DETECTOR_BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// How long a removed member stays, so that its peers learn of the removal.
 pub const REMOVAL_LINGER: Duration = Duration::from_millis(500);
 /// Maximum keyspaces that `default` records, including those that no member runs any more.

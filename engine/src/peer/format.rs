@@ -136,6 +136,7 @@ fn put_body(to: &mut Encoder, frame: &Frame) {
         Frame::Query(wants_run) => to.words(2, wants_run.then_some(0).as_slice()),
         Frame::Attach(link_id) => to.words(16, &[*link_id]),
         Frame::Ping => to.words(17, &[]),
+        Frame::Suspicion(term) => to.words(19, &[*term]),
         Frame::Info(info) => put_info(to, info),
         Frame::Refusal(refusal, text, claim) => {
             to.out.put_slice(&[4, *refusal as u8]);
@@ -255,6 +256,7 @@ pub(crate) fn decode(body: &[u8]) -> Result<Option<Frame>, String> {
         2 => Frame::Query(take_addition(from, Reader::u64)? == Some(0)),
         16 => Frame::Attach(from.u64()?),
         17 => Frame::Ping,
+        19 => Frame::Suspicion(from.u64()?),
         kind @ (3 | 18) => Frame::Info(Info {
             run: (kind == 18).then(|| from.u64()).transpose()?,
             identity: take_identity(from)?,

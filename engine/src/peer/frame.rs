@@ -23,8 +23,11 @@ pub(crate) enum Frame {
     /// Opens the data connection of the link with this id. The acceptor replies with the same
     /// frame.
     Attach(u64),
-    /// Keeps an idle data connection from being closed as silent.
+    /// Keeps an idle data connection from being closed as silent, or draws an acknowledgement from
+    /// the peer's kernel.
     Ping,
+    /// The machine of this term's leader has stopped answering the sender (`detector`).
+    Suspicion(u64),
     /// Ends a handshake, with a text for the dialer's log. Within one cluster it also has the
     /// refuser's claim, so that the dialer can see how their histories differ.
     Refusal(Refusal, String, Option<Claim>),

@@ -20,6 +20,7 @@ use bytes::Bytes;
 use ringbolt_consensus::MessageKind;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
+use ringbolt_io::net::Segments;
 
 use super::format::encode;
 use super::frame::{Frame, Hello};
@@ -114,6 +115,17 @@ impl Link {
             Frame::Raft(message) => matches!(message.kind, Append | Commit | TimeoutNow),
             other => matches!(other, Frame::Forward(..) | Frame::Members(_) | Frame::Ping),
         };
+        self.push_to(if is_ordered { Lane::Data } else { Lane::Control }, frame)
+    }
+
+    /// Queues a ping on each connection, and returns their size. The two connections retransmit
+    /// independently, so a lost packet holds up only one of them.
+    pub(super) fn ping_both(&self) -> usize {
+        [Lane::Control, Lane::Data].iter().filter_map(|it| self.push_to(*it, &Frame::Ping)).sum()
+    }
+
+    fn push_to(&self, lane: Lane, frame: &Frame) -> Option<usize> {
+        let is_ordered = lane == Lane::Data;
         let mut queues = self.queues.borrow_mut();
         let is_full = match is_ordered {
             // Dropping a forwarded proposal closes the link, so proposals get extra room to queue
@@ -185,6 +197,21 @@ impl Link {
     /// When bytes last arrived on the connection that has been silent for longer.
     pub(super) fn last_received(&self) -> MonoTime {
         self.control.last_received.get().min(self.data.last_received.get())
+    }
+
+    /// When bytes last arrived on either connection.
+    pub(super) fn last_heard(&self) -> MonoTime {
+        self.control.last_received.get().max(self.data.last_received.get())
+    }
+
+    /// The kernel's counts for both connections together, if it has them.
+    pub(super) fn segments(&self) -> Option<Segments> {
+        let control = self.control.transport.get()?.segments()?;
+        let data = self.data.transport.get()?.segments()?;
+        Some(Segments {
+            received: control.received + data.received,
+            unacknowledged: control.unacknowledged + data.unacknowledged,
+        })
     }
 
     pub(super) fn resume_reading(&self) {

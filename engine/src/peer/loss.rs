@@ -3,7 +3,7 @@
 //!
 //! A closed link proves nothing: proxies and firewalls reset the connections of live processes. A
 //! peer is lost at once only if its port refuses new connections too. Otherwise it has an election
-//! timeout to link again.
+//! timeout to link again. A machine that vanishes closes no link, and is left to `detector`.
 
 use std::io::{self, ErrorKind};
 use std::rc::{Rc, Weak};

@@ -18,6 +18,7 @@
 
 mod claim;
 mod connection;
+mod detector;
 pub(crate) mod etcd;
 pub(crate) mod format;
 pub(crate) mod frame;
@@ -32,6 +33,7 @@ mod transport;
 
 pub(crate) use claim::Claim;
 pub(crate) use connection::Connection;
+pub(crate) use detector::{Pace, Watched, watch_leader};
 pub(crate) use etcd::Protocol;
 pub use etcd::{ETCD_VERSION, RINGBOLT_FIELD, Response, Routes};
 pub(crate) use handshake::{Obstacle, Unanswered};

@@ -22,6 +22,7 @@ use ringbolt_io::{Io, MonoTime, TaskHandle, WarningLimiter};
 
 use super::claim::Claim;
 use super::connection::Connection;
+use super::detector::{Detector, screen};
 use super::etcd::{EtcdPeers, FromEtcd, Protocol};
 use super::frame::{Frame, Hello, Refusal};
 use super::link::{Lane, Link};
@@ -94,7 +95,8 @@ pub(crate) enum Event {
     /// peer claims about its history.
     Connected(u64, Claim),
     Disconnected(LinkEnd),
-    /// The peer process that had the link has ended, or has had no link for an election timeout.
+    /// The peer process that had the link has ended, has had no link for an election timeout, or
+    /// runs on a machine that has stopped answering a quorum.
     Lost,
     Frame(Frame),
     /// The peer has refused this member because of its identity or its data.
@@ -152,6 +154,7 @@ pub struct Network {
     pub(crate) absence: Cell<Refusal>,
     /// While this is set, no link is made or accepted. To the peers, that is a partition.
     pub(crate) is_paused: Cell<bool>,
+    pub(crate) detector: Detector,
     pub(crate) siblings: Siblings,
     pub(crate) standing: Cell<Standing>,
     /// Wakes the task that maintains the marker file of a copy, when `standing` or the member list
@@ -183,6 +186,7 @@ impl Network {
             local: RefCell::default(),
             absence: Cell::new(Refusal::Later),
             is_paused: Cell::new(false),
+            detector: Detector::default(),
             siblings: Siblings::default(),
             standing: Cell::default(),
             on_standing: Notify::default(),
@@ -403,7 +407,7 @@ impl Network {
                 _ if link.is_closed() => return,
                 Ok(Some((frame, size))) => {
                     self.count(id, |status| status.received_bytes += size as u64);
-                    if !matches!(frame, Frame::Ping) {
+                    if screen(&self, id, link.run, &frame) && !matches!(frame, Frame::Ping) {
                         self.push(id, Event::Frame(frame), size);
                     }
                 }

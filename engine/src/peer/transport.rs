@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use ringbolt_io::Stream;
+use ringbolt_io::net::Segments;
 
 /// The start of the line that opens a connection, with the protocol version. An HTTP server, such
 /// as etcd's peer port, rejects that line at once.
@@ -25,6 +26,11 @@ pub trait Transport {
     fn write(&self, buffers: Vec<Bytes>) -> LocalFuture<'_, io::Result<()>>;
     /// Ends the stream in both directions, and with it any read or write in progress.
     fn shutdown(&self);
+    /// The kernel's counts of TCP segments. Without them, a lost machine at the other end is
+    /// noticed only after the election timeout.
+    fn segments(&self) -> Option<Segments> {
+        None
+    }
 }
 
 impl Transport for Stream {
@@ -38,6 +44,10 @@ impl Transport for Stream {
 
     fn shutdown(&self) {
         Stream::shutdown(self);
+    }
+
+    fn segments(&self) -> Option<Segments> {
+        Stream::segments(self)
     }
 }
 

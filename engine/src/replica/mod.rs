@@ -231,9 +231,13 @@ pub struct Status {
     pub leader: Option<MemberId>,
     /// Whether this member is the leader and has committed an entry in its term.
     pub is_leader: bool,
-    /// Whether this member found its leader ended, unreachable or removed within the last election
-    /// timeout, and knows no successor yet.
+    /// Whether this member found its leader ended, unreachable or removed, or was deposed itself,
+    /// within the last election timeout, and knows no successor yet.
     pub is_failing_over: bool,
+    /// The leaders that this process has given up early, because their machines were silent.
+    pub lost_machines: u64,
+    /// For how much longer it gives up no such leader, because the last one has come back.
+    pub detector_backoff: Duration,
     /// The member voted for in this term.
     pub vote: Option<MemberId>,
     /// Whether this member is a learner.
@@ -543,6 +547,8 @@ impl Replica {
             term: view.term,
             leader: Some(MemberId(view.leader)).filter(|id| id.0 != 0),
             is_failing_over: view.leader == 0 && self.cluster.failover.lasts(self.io.now()),
+            lost_machines: self.cluster.network.detector.verdicts_count(),
+            detector_backoff: self.cluster.network.detector.backoff_left(self.io.now()),
             vote: Some(MemberId(core.node.hard_state().vote)).filter(|id| id.0 != 0),
             is_learner: view.is_learner,
             is_recovering: view.is_recovering,

@@ -20,6 +20,7 @@ use super::{Mode, Observation, Replica};
 use crate::error::Reason;
 use crate::limits::{IDLE_TICKS, LEASE_REVOKES_INTERVAL, LEASE_TICK, MEMORY_PEAK_INTERVAL};
 use crate::peer::frame::Room;
+use crate::peer::watch_leader;
 use crate::state::quota::adds_data;
 use crate::store::storage::ceiling_for;
 
@@ -47,6 +48,7 @@ impl Replica {
         network.spawn("replica-duties", self.clone().perform_duties());
         network.spawn("replica-notes", self.clone().receive_notes());
         network.spawn("replica-failover", self.clone().fail_over());
+        network.spawn("peer-detector", watch_leader(network.clone()));
         network.spawn("replica-snapshots", self.clone().receive_snapshots());
         if let Some(wal) = self.wal().filter(|_| self.config.mode != Mode::Memory) {
             let replica = self.clone();

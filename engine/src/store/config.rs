@@ -64,6 +64,9 @@ pub struct ClusterConfig {
     /// leader and one follower are a quorum: the two confirm a read, or the follower commits an
     /// entry by itself.
     pub has_shortcuts: bool,
+    /// The feature gate `LostMachineDetection`. It lets the followers replace a leader whose
+    /// machine has stopped answering, before the election timeout.
+    pub detects_lost_machines: bool,
     /// Whether other hosts can reach the peer port. A new sole voter then waits a moment before it
     /// serves, in case a cluster there counts it as one of its members.
     pub is_reachable: bool,
@@ -83,6 +86,7 @@ impl Default for ClusterConfig {
             auto_promote_learners: false,
             pre_vote: true,
             has_shortcuts: true,
+            detects_lost_machines: true,
             is_reachable: false,
             listen_peer_urls: Vec::new(),
         }

@@ -1,7 +1,7 @@
 //! Which settings have no effect, and why. Each of them gets one warning unless it has its default.
 
 use super::Config;
-use super::gates::{FOLLOWER_COMMIT, Gates};
+use super::gates::Gates;
 use super::keyspace::Fsync;
 use super::notice::Notice;
 use super::retention::Retention;
@@ -35,7 +35,8 @@ pub const NO_EFFECT: &[(&str, &str)] = &[
     ("downgrade-check-time", "the interval of the version check is not configurable"),
 ];
 
-const GATES_REASON: &str = "only the gate FollowerCommit changes this server's behaviour";
+const GATES_REASON: &str =
+    "only the gates FollowerCommit and LostMachineDetection change this server's behaviour";
 
 /// Returns the warning for a flag that has no effect.
 pub(super) fn warning(name: &str, reason: &str) -> Notice {
@@ -74,7 +75,7 @@ fn gates_warning(gates: &Gates) -> Option<Notice> {
 #[must_use]
 pub fn reason(name: &str, config: &Config) -> Option<&'static str> {
     let gates = &config.feature_gates;
-    if name == "feature-gates" && !(gates.has_idle_change() && gates.is_enabled(FOLLOWER_COMMIT)) {
+    if name == "feature-gates" && (gates.has_effect() || !gates.has_idle_change()) {
         return None;
     }
     if let Some(reason) = early_reason(name, &config.settings) {

@@ -24,10 +24,14 @@ impl Stage {
     }
 }
 
-/// Our own gate, and the only one that has an effect: a follower may commit before the leader.
+/// A follower may commit before the leader.
 pub const FOLLOWER_COMMIT: &str = "FollowerCommit";
+/// The followers replace a leader whose machine has stopped answering, before the election timeout.
+pub const LOST_MACHINE_DETECTION: &str = "LostMachineDetection";
+/// Our own gates, which are the only ones that have an effect. All are on by default.
+const OWN_GATES: [&str; 2] = [FOLLOWER_COMMIT, LOST_MACHINE_DETECTION];
 
-/// Name, stage and default of that gate and of every feature gate in etcd 3.7.
+/// Name, stage and default of our own gates and of every feature gate in etcd 3.7.
 pub const GATES: &[(&str, Stage, bool)] = &[
     ("AllAlpha", Stage::Alpha, false),
     ("AllBeta", Stage::Beta, false),
@@ -37,6 +41,7 @@ pub const GATES: &[(&str, Stage, bool)] = &[
     ("InitialCorruptCheck", Stage::Alpha, false),
     ("LeaseCheckpoint", Stage::Alpha, false),
     ("LeaseCheckpointPersist", Stage::Alpha, false),
+    (LOST_MACHINE_DETECTION, Stage::Beta, true),
     ("PriorityRequest", Stage::Alpha, false),
     ("SetMemberLocalAddr", Stage::Alpha, false),
     ("StopGRPCServiceOnDefrag", Stage::Alpha, false),
@@ -98,7 +103,13 @@ impl Gates {
     /// Returns true if every gate is known and has its default value.
     #[must_use]
     pub fn are_default(&self) -> bool {
-        self.is_enabled(FOLLOWER_COMMIT) && !self.has_idle_change()
+        !self.has_effect() && !self.has_idle_change()
+    }
+
+    /// Returns true if a gate that has an effect differs from its default.
+    #[must_use]
+    pub fn has_effect(&self) -> bool {
+        !OWN_GATES.iter().all(|name| self.is_enabled(name))
     }
 
     /// Returns true if a gate is unknown, or if one without an effect differs from its default.
@@ -118,7 +129,7 @@ impl Gates {
     #[must_use]
     pub fn idle(&self) -> Vec<&str> {
         let changed = GATES.iter().filter(|(name, _, default)| self.is_enabled(name) != *default);
-        changed.map(|(name, ..)| *name).filter(|name| *name != FOLLOWER_COMMIT).collect()
+        changed.map(|(name, ..)| *name).filter(|name| !OWN_GATES.contains(name)).collect()
     }
 }
 

@@ -335,7 +335,9 @@ const ROWS: &[Row] = &[
      "Maximum number of learners in the cluster."),
     ("feature-gates", Gates, "", "=", Member,
      "Feature gates to enable or disable, as A=true,B=false. With FollowerCommit=false, a follower \
-      never commits a write before the leader has, as in etcd. The gates of etcd have no effect."),
+      never commits a write before the leader has, as in etcd. With LostMachineDetection=false, a \
+      leader whose machine has vanished is replaced only after the election timeout. The gates of \
+      etcd have no effect."),
     ("enable-distributed-tracing", Bool, "false", "=", Tracing,
      "Export a span for each sampled call, with OTLP over gRPC."),
     ("distributed-tracing-address", Text, "localhost:4317", "=", Tracing,

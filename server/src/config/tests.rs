@@ -383,6 +383,7 @@ fn setting_a_gate_warns_that_it_has_no_effect() {
         ("FastLeaseKeepAlive=true", None),
         ("NonBlockingDefrag=true", Some(("unknown-gates", "NonBlockingDefrag"))),
         ("FollowerCommit=false", None),
+        ("LostMachineDetection=false", None),
         ("FollowerCommit=false,InitialCorruptCheck=true", Some(("gates", "InitialCorruptCheck"))),
         ("AllBeta=false", Some(("gates", "FastLeaseKeepAlive,TxnModeWriteWithSharedBuffer"))),
         ("FollowerComit=false", Some(("unknown-gates", "FollowerComit"))),

@@ -4,7 +4,7 @@ use ringbolt_engine::replica::{Bootstrap, ClusterConfig, Mode, ReplicaConfig};
 use ringbolt_engine::state::Limits;
 
 use crate::config::Config;
-use crate::config::gates::FOLLOWER_COMMIT;
+use crate::config::gates::{FOLLOWER_COMMIT, LOST_MACHINE_DETECTION};
 use crate::config::keyspace::{DEFAULT_NAME, Fsync, Keyspace};
 use crate::config::url::Url;
 use crate::disk::data_dir::wal_dir;
@@ -58,6 +58,7 @@ pub fn replica_config(
             auto_promote_learners: cluster.auto_promote_learners,
             pre_vote: cluster.pre_vote,
             has_shortcuts: config.feature_gates.is_enabled(FOLLOWER_COMMIT),
+            detects_lost_machines: config.feature_gates.is_enabled(LOST_MACHINE_DETECTION),
             is_reachable: !config.listen_peer_urls.iter().all(Url::is_local),
             listen_peer_urls: to_strings(&config.listen_peer_urls),
         },

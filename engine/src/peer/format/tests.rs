@@ -54,6 +54,7 @@ fn examples() -> Vec<Frame> {
             ..Status::default()
         }),
         Frame::Attach(9),
+        Frame::Suspicion(3),
         Frame::Rejected(4, Reason::LearnerNotReady),
         Frame::LeaseRequest { request: 1, lease: LeaseId(-5), renews: true, term: None },
         Frame::LeaseResponse(1, Some(-1)),

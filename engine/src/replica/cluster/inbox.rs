@@ -310,6 +310,7 @@ impl Replica {
         self.core.borrow_mut().node.limit_in_flight(follower_bytes(&self.config));
         let (core, interval) = (self.core.borrow(), self.config.heartbeat_interval);
         self.cluster.network.close_silent(interval);
+        self.cluster.update_detector(&self.config, self.view.get(), &core);
         let is_due = self.io.now().since(self.cluster.status_sent.get()) >= PEER_STATUS_INTERVAL;
         if is_due || !self.has_leader() || core.node.is_recovering() {
             self.send_status(&core);
@@ -377,6 +378,11 @@ impl Replica {
         if (view.term, view.leader) != (before.term, before.leader) {
             self.update_quorum_room(core);
             self.on_leader_change(view);
+            self.cluster.update_detector(&self.config, view, core);
+        }
+        // A leader that was cut off may learn of the next term before it hears its successor.
+        if before.is_leader && view.term > before.term {
+            self.cluster.failover.await_successor(self.io.now(), self.config.election_timeout());
         }
         if before.is_recovering && !view.is_recovering {
             self.spawn("replica-recovered", Replica::finish_recovery);

@@ -1,9 +1,9 @@
 //! Changes the leader without waiting for an election timeout.
 //!
-//! When the leader's process is known to have ended, the followers campaign at once, staggered to
-//! avoid a split vote. A leader hands over when a client asks for that, and before a graceful stop.
-//! This module also logs why no leader is elected, and lets a removed member finish its last
-//! requests.
+//! When the leader's process has ended or its machine has vanished, the followers campaign at once,
+//! staggered to avoid a split vote. A leader hands over when a client asks for that, and before a
+//! graceful stop. This module also logs why no leader is elected, and lets a removed member finish
+//! its last requests.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -26,7 +26,8 @@ use crate::types::MemberId;
 /// How often a caller that waits for a new leader looks for it.
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The time in which a follower awaits the successor of an ended, unreachable or removed leader.
+/// The time in which a member awaits the successor of an ended, unreachable, removed or deposed
+/// leader.
 #[derive(Default)]
 pub(in crate::replica) struct Failover {
     begun: Notify,
@@ -36,8 +37,13 @@ pub(in crate::replica) struct Failover {
 impl Failover {
     /// Begins a failover, which lasts for an election timeout.
     pub(super) fn begin(&self, now: MonoTime, election_timeout: Duration) {
-        self.until.set(now + election_timeout);
+        self.await_successor(now, election_timeout);
         self.begun.notify();
+    }
+
+    /// Like `begin`, if others hold the election and this member need not campaign.
+    pub(super) fn await_successor(&self, now: MonoTime, election_timeout: Duration) {
+        self.until.set(now + election_timeout);
     }
 
     pub(in crate::replica) fn lasts(&self, now: MonoTime) -> bool {
@@ -106,9 +112,9 @@ impl Replica {
         others.filter(|id| is_wanted(*id)).map(|id| id.to_string()).collect::<Vec<_>>().join(",")
     }
 
-    /// Fast failover. Once the leader's process is known to have ended, the followers need not wait
-    /// for the election timeout. They campaign in the order of their ids, to avoid a split vote.
-    /// Members with a full disk go last.
+    /// Fast failover. Once the leader counts as lost, the followers need not wait for the election
+    /// timeout. They campaign in the order of their ids, to avoid a split vote. Members with a full
+    /// disk go last.
     pub(in crate::replica) async fn fail_over(self: Rc<Self>) {
         loop {
             self.cluster.failover.begun.notified().await;

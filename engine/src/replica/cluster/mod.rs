@@ -53,12 +53,12 @@ use super::capacity::intake::Intake;
 use super::disk::health::Health;
 use super::disk::latency::Recent;
 use super::history::histories::Histories;
-use super::turn::View;
+use super::turn::{Core, View};
 use super::{Replica, ReplicaConfig};
 use crate::error::Reason;
-use crate::limits::PEER_STATUS_INTERVAL;
+use crate::limits::{DETECTOR_WRITE_TIME_DIVISOR, PEER_STATUS_INTERVAL};
 use crate::peer::frame::Status;
-use crate::peer::{Network, PeerStatus};
+use crate::peer::{Network, Pace, PeerStatus, Watched};
 use crate::state::State;
 use crate::store::member_record::MemberRecord;
 use crate::types::MemberId;
@@ -188,6 +188,23 @@ impl Cluster {
              and restores to a time depend on these clocks; check the time synchronization of both \
              machines"
         );
+    }
+
+    /// Tells the failure detector which leader to watch. A member watches its leader only if it
+    /// could take part in a quick election.
+    fn update_detector(&self, config: &ReplicaConfig, view: View, core: &Core) {
+        let (leader, election) = (MemberId(view.leader), config.election_timeout());
+        let is_voting = !view.is_leader && !view.is_learner && !view.is_recovering;
+        // An idle member keeps its last measurements, so a few slow writes must not decide.
+        let write_time = core.write_times.least().unwrap_or_default();
+        let is_disk_quick =
+            !self.health.told().is_hung && write_time <= election / DETECTOR_WRITE_TIME_DIVISOR;
+        let is_on = config.cluster.detects_lost_machines && !self.network.admits_etcd();
+        let round_trip = self.peers.borrow().get(&leader).and_then(|it| it.round_trips.least());
+        let pace = round_trip
+            .filter(|_| is_on && is_voting && is_disk_quick)
+            .and_then(|round_trip| Pace::new(config.heartbeat_interval, election, round_trip));
+        self.network.detector.watch(pace.map(|pace| Watched { leader, term: view.term, pace }));
     }
 
     #[inline]

@@ -21,6 +21,11 @@ impl Recent {
         self.0.push_front(time);
     }
 
+    /// The smallest of the measurements, which queues and busy shards have inflated least.
+    pub(in crate::replica) fn least(&self) -> Option<Duration> {
+        self.0.iter().min().copied()
+    }
+
     /// The median of the measurements; zero before the first.
     pub(in crate::replica) fn median(&self) -> Duration {
         let mut times = Vec::from(self.0.clone());

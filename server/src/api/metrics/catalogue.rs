@@ -171,6 +171,15 @@ fn members(out: &mut Exposition, replica: &Replica, status: &Status) {
         let help = "The leader. There is no series while this member knows of none.";
         out.value(Kind::Gauge, "ringbolt_leader_info", help, &[("id", &id), ("name", name)], 1.0);
     }
+    let help = "Leaders that this member gave up early, because their machines stopped answering.";
+    counter(out, "ringbolt_lost_machines_total", help, status.lost_machines);
+    let help = "For how much longer this member gives up no leader early, after a wrong guess.";
+    gauge(
+        out,
+        "ringbolt_lost_machine_backoff_seconds",
+        help,
+        status.detector_backoff.as_secs_f64(),
+    );
 }
 
 fn proposals(out: &mut Exposition, metrics: &Metrics, status: &Status) {

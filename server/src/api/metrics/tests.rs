@@ -198,7 +198,7 @@ fn fresh_values() {
         assert!(text.lines().any(|found| found.starts_with(line)), "{line}");
     }
     let gates = text.lines().filter(|line| line.starts_with("etcd_server_feature_enabled{"));
-    assert_eq!(gates.count(), 12);
+    assert_eq!(gates.count(), 13);
     let handled = text.lines().filter(|line| line.starts_with("grpc_server_handled_total{"));
     assert_eq!(handled.count(), 47 * 17);
     let started = "grpc_server_started_total{grpc_method=\"Watch\",\

@@ -20,6 +20,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use ringbolt_engine::peer::{LocalFuture, Transport};
 use ringbolt_io::Stream;
+use ringbolt_io::net::Segments;
 
 pub use self::cause::describe;
 pub use self::client::ClientInfo;
@@ -144,5 +145,9 @@ impl Transport for Socket {
 
     fn shutdown(&self) {
         Socket::shutdown(self);
+    }
+
+    fn segments(&self) -> Option<Segments> {
+        self.stream().segments()
     }
 }
