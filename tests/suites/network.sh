@@ -2,17 +2,22 @@
 # Three members on an imperfect network, with and without TLS. Their peer URLs have host names, which
 # lead to HAProxy. A paused leader and restarted proxies cause no election, a killed leader is
 # replaced before the election timeout, and a silent name server only delays. It runs in network and
-# mount namespaces of its own.
-#   network.sh [http|https]
+# mount namespaces of its own. The part `machines` times failovers between machines, beside etcd.
+#   network.sh [http|https|machines]...
 set -euo pipefail
 source tests/suites/lib.sh
 PATH=$PATH:/usr/sbin
-need haproxy dnsmasq ip unshare openssl
+need ip unshare openssl curl
+[ "$*" = machines ] || need haproxy dnsmasq
 peers etcd
 if [ -z "${IS_IN_NAMESPACE:-}" ]; then
     [ "$(id -u)" = 0 ] || skip "its namespaces need root"
-    [ $# -gt 0 ] || set -- http https
-    for scheme in "$@"; do IS_IN_NAMESPACE=1 unshare --mount --net bash "$0" "$scheme"; done
+    [ $# -gt 0 ] || set -- http https machines
+    for part in "$@"; do
+        script=$0
+        [ "$part" != machines ] || script=tests/suites/network/machines.sh
+        IS_IN_NAMESPACE=1 unshare --mount --net bash "$script" "$part"
+    done
     exit
 fi
 PATIENCE=120

@@ -27,6 +27,8 @@ $sim --members 3 --seeds 1..5 --span-s 8 --pace dense --mode safe \
     --cluster-faults last-write,blackout --reaches last-write
 # One follower is lost while the other is lagging, slow or distant.
 $sim --members 3 --seeds 1..10 --span-s 3 --pace dense --cluster-faults bare-quorum --reaches bare-quorum
+# A vanished leader is replaced early. A paused one, and one on a bad network, is not.
+$sim --members 3 --seeds 16..25 --span-s 4 --pace dense --cluster-faults lost-machine --reaches replaced-early
 $sim --members 3 --mixed --seeds 1..7 --span-s 12 --pace dense
 $sim --members 5 --mixed --seed 1 --span-s 6 --pace dense --twice
 # Safe and no-fsync members in one cluster, which change their mode at restarts.
@@ -56,6 +58,12 @@ if ! is_quick; then
     $sim --members 3 --seeds 1..301 --span-s 3 --pace dense --cluster-faults bare-quorum
     $sim --members 3 --seeds 1..101 --span-s 20 --pace dense \
         --cluster-faults bare-quorum,zones,kill,stop,transfer,membership
+    for members in 3 5; do
+        $sim --members $members --seeds 1..151 --span-s 4 --pace dense --cluster-faults lost-machine \
+            --reaches backed-off
+        $sim --members $members --seeds 1..101 --span-s 20 \
+            --cluster-faults lost-machine,drop-out,lossy-link,pause,power,one-way,slow-disk,membership
+    done
     $sim --members 3 --mixed --seeds 1..301 --span-s 20 --covered
     $sim --members 5 --mixed --seeds 1..101 --span-s 20
     $sim --members 3 --both-modes --seeds 1..101 --span-s 20 --covered \

@@ -144,6 +144,7 @@ fn cluster_options(bug: Planted, seed: u64, span: Duration) -> cluster::options:
         pace,
         is_mixed,
         has_both_modes: false,
+        has_detector: true,
     }
 }
 

@@ -14,6 +14,7 @@
 //! sim --members 5 --seed 7 --log   one cluster run, with the log of all members
 //! sim --members 3 --mixed          a cluster that moves from etcd, member by member
 //! sim --members 3 --both-modes     safe and no-fsync members, which change their mode at restarts
+//! sim --members 3 --no-detector    without the failure detector, to compare the elections
 //! sim --operator --seeds 1..50     clusters whose operator has accidents
 //! sim --full --seeds 1..50         stores that fill their quota, memory or disk, and are emptied
 //! sim --members 3 --seeds 1..50 --reaches fences   fail without a fence; name the seeds with one
@@ -116,6 +117,9 @@ pub(crate) struct Arguments {
     /// Let each process of a cluster draw its mode: safe or no-fsync.
     #[arg(long, requires = "members", conflicts_with = "mode")]
     both_modes: bool,
+    /// Turn the feature gate LostMachineDetection off in all members of a cluster.
+    #[arg(long, requires = "members")]
+    no_detector: bool,
     /// Simulate clusters with two keyspaces whose operator has accidents. Ignores --span-s.
     #[arg(long, conflicts_with_all = ["faults", "crash_points"])]
     operator: bool,
@@ -425,11 +429,14 @@ fn random_cluster(seed: u64, members: usize, arguments: &Arguments, total: &Tota
         pace,
         is_mixed,
         has_both_modes,
+        has_detector: !arguments.no_detector,
     };
     let faults = options.faults.as_ref().map(|faults| format!(" --cluster-faults {faults}"));
     let mixed = if is_mixed { " --mixed" } else { "" };
     let both_modes = if has_both_modes { " --both-modes" } else { "" };
-    let kind = format!("--members {members}{mixed}{both_modes}{}", faults.unwrap_or_default());
+    let detector = if arguments.no_detector { " --no-detector" } else { "" };
+    let faults = faults.unwrap_or_default();
+    let kind = format!("--members {members}{mixed}{both_modes}{detector}{faults}");
     run_cluster(seed, &kind, arguments, total, || cluster::run::simulate(&options));
 }
 

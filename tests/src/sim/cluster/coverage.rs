@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::episodes::{FULL_LEADERS, LARGE_ENTRIES_SKIPPED, MINORITY_EPISODES};
 use super::fallout::FALLEN_OUT;
 use super::options::FAULTS;
-use super::{bare_quorum, gate, last_write, mixed, modes};
+use super::{bare_quorum, detection, gate, last_write, mixed, modes};
 use crate::sim::auth::coverage::{self as auth, AuthCoverage};
 
 /// The situations that a batch of runs is expected to reach, besides every fault.
@@ -38,6 +38,7 @@ pub fn groups() -> Vec<Group> {
         ("reached", [&SITUATIONS[..], &gate::SITUATIONS].concat()),
         ("episodes", episodes.collect()),
         ("bare quorums", bare_quorum::situations()),
+        ("failure detector", detection::situations()),
         ("users and roles", auth::NAMES.to_vec()),
     ]
 }

@@ -14,6 +14,7 @@ use ringbolt_proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest};
 
 use super::bare_quorum;
 use super::clients;
+use super::detection;
 use super::options::Fault;
 use super::probes::{Bounds, KEY, Probes, VALUE_BYTES};
 use super::run::Run;
@@ -108,6 +109,7 @@ impl Run {
             Fault::AllFull => self.all_full(probes, leader)?,
             Fault::LargeEntry => self.large_entry(&probes)?,
             Fault::BareQuorum => bare_quorum::episode(self, probes, leader)?,
+            Fault::LostMachine => detection::episode(self, probes)?,
             _ => self.sick_minority(probes, leader, fault)?,
         }
         self.heal();
@@ -300,7 +302,7 @@ impl Run {
         self.nodes[node].member.serving().map(|it| it.replica.status().snapshots_installed)
     }
 
-    fn highest_term(&self) -> Option<u64> {
+    pub(super) fn highest_term(&self) -> Option<u64> {
         let processes = self.nodes.iter().filter_map(|node| node.member.serving());
         processes.map(|process| process.replica.status().term).max()
     }

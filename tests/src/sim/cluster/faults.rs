@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use ringbolt_io::sim::{CrashKind, Damage, MachineId, Rng, World};
 
+use super::detection;
 use super::disturbances::draw_span;
 use super::last_write;
 use super::member::Process;
@@ -26,6 +27,16 @@ impl Run {
                 true
             }
             Fault::Partition | Fault::OneWay => self.partition(node, fault, span),
+            Fault::DropOut => {
+                let span = detection::draw_drop_out(self);
+                self.isolate(&[node], span);
+                true
+            }
+            Fault::LossyLink => {
+                let shape = detection::draw_lossy_link(self);
+                self.shape_links(node, span, shape);
+                true
+            }
             Fault::Reset => {
                 let other = self.pick();
                 self.world.break_connections(MachineId(node), MachineId(other));
@@ -66,9 +77,11 @@ impl Run {
                 let is_episode = self.rng.below(3) == 0 && self.episode(fault)?;
                 is_episode || self.sicken_among_faults(node, fault, span)
             }
-            Fault::AllSlow | Fault::AllFull | Fault::LargeEntry | Fault::BareQuorum => {
-                self.episode(fault)?
-            }
+            Fault::AllSlow
+            | Fault::AllFull
+            | Fault::LargeEntry
+            | Fault::BareQuorum
+            | Fault::LostMachine => self.episode(fault)?,
         };
         if is_injected {
             self.shared.count(fault.name());

@@ -1,6 +1,5 @@
-//! Draws the feature gate `FollowerCommit` for each process. It enables the *shortcuts*, which save
-//! a round trip when the leader and one follower are a quorum. So members with and without them
-//! work together, and a member can change its setting at a restart.
+//! Draws the feature gates `FollowerCommit` and `LostMachineDetection` for each process. So members
+//! with and without them work together, and a member can change its settings at a restart.
 
 use ringbolt_io::sim::Rng;
 
@@ -24,11 +23,13 @@ pub(super) fn generator(seed: u64) -> Option<Rng> {
     (rng.below(RUNS_PER_GATED_RUN) == 0).then_some(rng)
 }
 
-/// Chooses whether `FollowerCommit` is on for the process that is about to start.
+/// Chooses the gates of the process that is about to start.
 pub(super) fn choose(run: &mut Run, node: usize) {
     let Some(rng) = &mut run.gate_rng else { return };
     let is_on = rng.below(STARTS_PER_GATED_START) > 0;
-    tracing::info!("m{node} has FollowerCommit={is_on}");
+    let has_detector = rng.below(STARTS_PER_GATED_START) > 0 && run.shared.settings.has_detector;
+    tracing::info!("m{node} has FollowerCommit={is_on}, LostMachineDetection={has_detector}");
+    run.nodes[node].member.has_detector.set(has_detector);
     let was_on = run.nodes[node].member.has_shortcuts.replace(is_on);
     if was_on != is_on && run.nodes[node].has_served {
         run.shared.count(SITUATIONS[usize::from(is_on)]);

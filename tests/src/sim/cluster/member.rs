@@ -100,6 +100,8 @@ pub(super) struct Member {
     pub(super) wal_mode: Cell<Mode>,
     /// Whether the feature gate `FollowerCommit` is on in the latest process.
     pub(super) has_shortcuts: Cell<bool>,
+    /// The same for `LostMachineDetection`.
+    pub(super) has_detector: Cell<bool>,
     pub(super) process: RefCell<Option<Process>>,
     pub(super) exit: RefCell<Option<Exit>>,
     /// The process serves clients.
@@ -126,6 +128,7 @@ impl Member {
             mode: Cell::new(mode),
             wal_mode: Cell::new(mode),
             has_shortcuts: Cell::new(true),
+            has_detector: Cell::new(settings.has_detector),
             process: RefCell::default(),
             exit: RefCell::default(),
             is_ready: Cell::new(false),
@@ -170,6 +173,7 @@ impl Member {
         config.always_unloads = self.index % 2 == 1 && self.mode.get() != Mode::Memory;
         config.cluster.pre_vote = settings.pre_vote;
         config.cluster.has_shortcuts = self.has_shortcuts.get();
+        config.cluster.detects_lost_machines = self.has_detector.get();
         config.cluster.auto_promote_learners = settings.auto_promote_learners;
         if settings.faults.0.contains(&Fault::LargeEntry) {
             config.max_request_bytes = LARGE_REQUEST_BYTES_MAX;

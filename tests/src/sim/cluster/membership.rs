@@ -191,6 +191,7 @@ mod tests {
             pace: Some(Pace::Dense),
             is_mixed: false,
             has_both_modes: false,
+            has_detector: true,
         });
         run.demand("the cluster does not form", |run| run.has_formed)?;
         // A voter is added only to members that have been connected for a while.

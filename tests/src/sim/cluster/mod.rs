@@ -22,6 +22,7 @@
 //! - that no member raises the CORRUPT alarm, or stops without a cause,
 //! - that a healthy majority serves, that membership changes finish, and that removed members exit,
 //! - in `bare_quorum`, that the leader and one weak follower serve current reads promptly,
+//! - in `detection`, that a vanished leader is replaced early, and a paused or lossy one is not,
 //! - in `episodes`, that writes and lease renewals go on within a time limit while members have bad
 //!   disks, links or clocks,
 //! - in `fallout`, that a member falls out if it is stuck behind its leader, and only then,
@@ -34,6 +35,7 @@
 mod bare_quorum;
 mod clients;
 pub mod coverage;
+mod detection;
 pub(crate) mod disturbances;
 mod episodes;
 mod fallout;
@@ -66,9 +68,17 @@ mod tests {
         for (seed, members, is_mixed) in [(1, 3, false), (2, 3, false), (3, 5, false), (4, 3, true)]
         {
             let (span, pace) = (Duration::from_secs(5), Some(Pace::Dense));
-            let (mode, faults, has_both_modes) = (None, None, false);
-            let options =
-                Options { seed, members, span, mode, faults, pace, is_mixed, has_both_modes };
+            let options = Options {
+                seed,
+                members,
+                span,
+                mode: None,
+                faults: None,
+                pace,
+                is_mixed,
+                has_both_modes: false,
+                has_detector: true,
+            };
             let (report, _) = simulate(&options);
             assert_eq!(report.failure, None, "seed {seed}");
             assert!(report.checks > 0, "seed {seed} checked no response");

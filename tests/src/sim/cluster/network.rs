@@ -12,7 +12,7 @@ use ringbolt_engine::limits::PEER_CONNECT_TIMEOUT;
 use ringbolt_engine::peer::{
     Dialer, Greeting, Incoming, LocalFuture, Network, Transport, refuse_keyspace,
 };
-use ringbolt_io::net::ListenOptions;
+use ringbolt_io::net::{ListenOptions, Segments};
 use ringbolt_io::{Address, Io, Listener, Stream};
 
 const PEER_PORT: u16 = 2380;
@@ -170,5 +170,9 @@ impl Transport for NoisyStream {
 
     fn shutdown(&self) {
         self.stream.shutdown();
+    }
+
+    fn segments(&self) -> Option<Segments> {
+        self.stream.segments()
     }
 }

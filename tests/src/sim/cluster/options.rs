@@ -51,10 +51,13 @@ pub enum Fault {
     BareQuorum,
     LastWrite,
     Blackout,
+    DropOut,
+    LossyLink,
+    LostMachine,
 }
 
 /// Every fault, with its name in reports and on the command line.
-pub const FAULTS: [(Fault, &str); 30] = [
+pub const FAULTS: [(Fault, &str); 33] = [
     // Whole writes of the peer protocol are dropped, delayed or repeated.
     (Fault::Loss, "loss"),
     (Fault::Delay, "delay"),
@@ -102,6 +105,12 @@ pub const FAULTS: [(Fault, &str); 30] = [
     (Fault::LastWrite, "last-write"),
     // All members lose power while they write, and at first only a quorum comes back.
     (Fault::Blackout, "blackout"),
+    // A machine's whole network is gone for less than an election timeout.
+    (Fault::DropOut, "drop-out"),
+    // A machine's links lose a few percent of their packets, which TCP then retransmits.
+    (Fault::LossyLink, "lossy-link"),
+    // A test of the failure detector (see `detection`).
+    (Fault::LostMachine, "lost-machine"),
 ];
 
 impl Fault {
@@ -158,6 +167,8 @@ pub struct Options {
     pub is_mixed: bool,
     /// Each process draws its own mode, safe or no-fsync, in place of `mode`.
     pub has_both_modes: bool,
+    /// Whether members may have the feature gate `LostMachineDetection` on.
+    pub has_detector: bool,
 }
 
 /// Everything that is fixed during a run.
@@ -165,6 +176,7 @@ pub struct Options {
 pub(super) struct Settings {
     pub(super) members: usize,
     pub(super) is_mixed: bool,
+    pub(super) has_detector: bool,
     pub(super) setup: Setup,
     /// Whether a crash is delayed until the member is in the middle of applying an entry. This is
     /// set in half of the runs that apply entries slowly (`slow_slices`).
@@ -221,6 +233,7 @@ impl Settings {
         Settings {
             members: options.members,
             is_mixed: options.is_mixed,
+            has_detector: options.has_detector,
             setup: Setup {
                 directory: "/data/default".into(),
                 mode,

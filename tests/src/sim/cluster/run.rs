@@ -82,7 +82,7 @@ pub(super) struct Run {
     pub(super) rng: Rng,
     /// Draws the fsync mode of each process; `None` if all have the same mode.
     pub(super) mode_rng: Option<Rng>,
-    /// Draws the feature gate `FollowerCommit` of each process; `None` if it is on in all.
+    /// Draws the feature gates of each process; `None` if they are the same in all.
     pub(super) gate_rng: Option<Rng>,
     pub(super) shared: Rc<Shared>,
     /// Every member that the cluster has had, by machine.

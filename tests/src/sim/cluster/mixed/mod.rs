@@ -37,7 +37,7 @@ use super::network::peer_url;
 use super::options::Fault;
 
 /// The faults that a mixed run never draws.
-pub(super) const EXCLUDED_FAULTS: [Fault; 7] = [
+pub(super) const EXCLUDED_FAULTS: [Fault; 8] = [
     Fault::Damage,
     Fault::AllSlow,
     Fault::AllFull,
@@ -45,6 +45,7 @@ pub(super) const EXCLUDED_FAULTS: [Fault; 7] = [
     Fault::BareQuorum,
     Fault::LastWrite,
     Fault::Blackout,
+    Fault::LostMachine,
 ];
 
 /// The situations that a batch of mixed runs is expected to reach.

@@ -20,6 +20,7 @@ use ringbolt_engine::peer::{
     Dialer, ETCD_VERSION, Greeting, Incoming, LocalFuture, Network, Response, Transport,
 };
 use ringbolt_engine::replica::Replica;
+use ringbolt_io::net::Segments;
 use ringbolt_io::{Io, Stream};
 use serde_json::{Value, json};
 
@@ -164,6 +165,10 @@ impl Dialer for Port {
 }
 
 impl Transport for Connection {
+    fn segments(&self) -> Option<Segments> {
+        self.stream.segments()
+    }
+
     fn read(&self, mut into: Vec<u8>) -> LocalFuture<'_, (io::Result<usize>, Vec<u8>)> {
         if self.stage.get() != Stage::Refused {
             return self.stream.read(into);
