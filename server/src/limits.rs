@@ -259,14 +259,20 @@ pub const RELAY_RECEIPT_DELAY: Duration = Duration::from_millis(20);
 pub const RELAY_MAILBOX_MAX: usize = 1 << 14;
 /// A buffer of relay messages keeps room for this many after a burst.
 pub const RELAY_BATCH_KEPT: usize = 1024;
-/// Most request messages of one stream that are forwarded but not yet consumed on the home shard.
+/// Most request messages of one stream that are forwarded but not yet consumed on the home shard. A
+/// batch counts as one message.
 pub const RELAY_MESSAGES_IN_FLIGHT_MAX: usize = 8;
+/// A batch of small request messages is forwarded to the home shard when it reaches this size.
+pub const RELAY_REQUEST_BATCH_BYTES: usize = STREAM_QUEUE_BYTES_MAX / RELAY_MESSAGES_IN_FLIGHT_MAX;
+/// Replaces [`STREAM_QUEUE_BYTES_MAX`] for the response to a relayed unary call. It is enough for
+/// one socket write, so that a chunk does not have to wait for the credit of the chunk before it.
+pub const RELAY_QUEUE_BYTES: usize = CHUNKED_SLICE_BYTES;
 /// Most chunks of one relayed response for which the proxy has not yet returned credit.
 pub const RELAY_CHUNKS_MAX: usize = 256;
-/// Most watch responses in one bundle, a batch that is sent together. An in-process call gets each
+/// Most responses in one bundle, a batch that is sent together. An in-process call gets each
 /// response as a separate chunk.
 pub const BUNDLE_MESSAGES_MAX: usize = 64;
-/// A bundle (batch) of watch responses of at least this size is written to the socket before other
+/// A bundle (batch) of responses of at least this size is written to the socket before other
 /// tasks run.
 pub const BUNDLE_FLUSH_BYTES: usize = 8 * 1024;
 

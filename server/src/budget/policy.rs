@@ -74,6 +74,14 @@ impl Fill {
         self.pressure() < Pressure::ShrinkBuffers
     }
 
+    /// Whether the relay forwards a stream's small requests in batches. Requests that stay with
+    /// their connection hold back the client, and count for it when the largest holders are shed.
+    #[inline]
+    #[must_use]
+    pub fn allows_relay_batches(self) -> bool {
+        self.pressure() < Pressure::ShrinkBuffers
+    }
+
     /// Whether a connection with many calls in progress is not read, and its calls not dispatched.
     #[inline]
     #[must_use]

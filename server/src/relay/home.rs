@@ -157,9 +157,9 @@ impl Channel {
                 *self.metadata.borrow_mut() = Metadata::forwarded(fields);
             }
             RelayRequest::Call(start) => self.start_call(start),
-            RelayRequest::Message(call, message) => {
+            RelayRequest::Next(call, requests) => {
                 if let Some(call) = self.calls.get(call) {
-                    call.push_message(message);
+                    call.push_requests(requests);
                 }
             }
             RelayRequest::HalfClose(call) => {

@@ -31,7 +31,6 @@ mod home;
 mod placement;
 mod proxy;
 
-use bytes::Bytes;
 use ringbolt_io::{Io, MonoTime, mailbox};
 use ringbolt_proto::method::Method;
 
@@ -43,11 +42,13 @@ pub use self::proxy::{Proxy, ProxyService};
 
 use crate::api::metrics::rpc::RpcMetrics;
 use crate::budget::Usage;
-use crate::codec::grpc::{Code, Status};
+use crate::codec::grpc::Code;
 use crate::codec::http::Request;
 use crate::limits::{CALLS_PER_CLOCK_CHECK, DISPATCH_TIME_SLICE};
 use crate::rpc::GATEWAY_FIELD;
-use crate::rpc::remote::{CallId, ConnectionId, FirstRequest, ForwardedMetadata, RelayResponse};
+use crate::rpc::remote::{
+    CallId, ConnectionId, FirstRequest, ForwardedMetadata, NextRequests, RelayResponse,
+};
 
 /// The metadata fields that may hold a token.
 const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
@@ -96,8 +97,8 @@ pub enum RelayRequest {
     Metadata(ForwardedMetadata),
     /// Starts a gRPC call.
     Call(CallStart),
-    /// The next request message of a bidirectional stream.
-    Message(CallId, Result<Bytes, Status>),
+    /// The next request messages of a bidirectional stream.
+    Next(CallId, NextRequests),
     /// The client has sent its last message.
     HalfClose(CallId),
     /// The call closed on the client's side, with this code.

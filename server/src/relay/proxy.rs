@@ -23,16 +23,17 @@ use crate::api::metrics::rpc::RpcMetrics;
 use crate::api::services::predecode;
 use crate::api::web::Handler;
 use crate::budget::{BudgetShare, Charge, Owner};
+use crate::codec::grpc::framing::prefix;
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::{Request, Response};
 use crate::limits::{
-    CHUNKED_SLICE_BYTES, RELAY_CALLS_MAX, RELAY_CREDIT_BYTES, RELAY_CREDIT_CHUNKS,
-    RELAY_DRAFT_BYTES_MAX, RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, RELAY_RECEIPT_DELAY,
-    STREAM_QUEUE_BYTES_MAX, TASK_BYTES,
+    CHUNKED_SLICE_BYTES, COPIED_PAYLOAD_BYTES_MAX, RELAY_CALLS_MAX, RELAY_CREDIT_BYTES,
+    RELAY_CREDIT_CHUNKS, RELAY_DRAFT_BYTES_MAX, RELAY_MAILBOX_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX,
+    RELAY_RECEIPT_DELAY, RELAY_REQUEST_BATCH_BYTES, STREAM_QUEUE_BYTES_MAX, TASK_BYTES,
 };
 use crate::rpc::error;
 use crate::rpc::outbox::Outbox;
-use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, RelayResponse};
+use crate::rpc::remote::{CallId, FirstRequest, ForwardedMetadata, NextRequests, RelayResponse};
 use crate::rpc::{
     Call, CallEvent, DecodedRequest, Metadata, Requests, Responder, Service, StreamClosed,
     overload_status,
@@ -79,7 +80,7 @@ struct ProxyStream {
     is_complete: Cell<bool>,
     /// Response bytes and chunks passed on for which no credit was returned yet (RY3).
     credit_owed: Cell<(usize, usize)>,
-    /// The sizes of the forwarded request messages that the handler has not consumed yet.
+    /// The sizes of the forwarded messages and batches that the handler has not consumed yet.
     in_flight: RefCell<VecDeque<usize>>,
     in_flight_bytes: Cell<usize>,
     /// The budget to which the messages in flight and the `pump` task are charged.
@@ -522,6 +523,8 @@ async fn pump(
     }
 }
 
+/// Forwards the request messages that have arrived, as far as the stream has credit. Small messages
+/// that would wait behind another go in batches, so that thousands take only a few round trips.
 fn forward_messages(
     proxy: &Proxy,
     call: CallId,
@@ -529,33 +532,51 @@ fn forward_messages(
     requests: &mut Option<Requests>,
     context: &mut Context<'_>,
 ) {
+    let send = |next: NextRequests| {
+        stream.in_flight.borrow_mut().push_back(next.size());
+        stream.set_in_flight_bytes(stream.in_flight_bytes.get() + next.size());
+        proxy.out.push(RelayRequest::Next(call, next));
+    };
+    let send_batch = |batch: &mut Vec<u8>| {
+        if !batch.is_empty() {
+            // The copy has no spare capacity, for which the stream would not be charged.
+            send(NextRequests::Batch(Bytes::copy_from_slice(batch)));
+            batch.clear();
+        }
+    };
+    let mut batch = Vec::new();
     while let Some(source) = requests
         && stream.has_credit()
+        && let Poll::Ready(next) = source.poll_next(context)
     {
-        match source.poll_next(context) {
-            Poll::Pending => return,
-            Poll::Ready(Some(message)) => {
-                let size = message.as_ref().map_or(0, Bytes::len);
-                if message.is_err() {
-                    *requests = None;
-                }
-                // A message queued behind another may wait long, so copy it. Otherwise it would
-                // keep the whole read buffer alive while being charged only for its own size.
-                let waits = !stream.in_flight.borrow().is_empty();
-                let message = message.map(|bytes| match waits {
-                    true => Bytes::copy_from_slice(&bytes),
-                    false => bytes,
-                });
-                stream.in_flight.borrow_mut().push_back(size);
-                stream.set_in_flight_bytes(stream.in_flight_bytes.get() + size);
-                proxy.out.push(RelayRequest::Message(call, message));
+        // A message queued behind another may wait long, so copy it. Otherwise it would keep the
+        // whole read buffer alive while being charged only for its own size.
+        let waits = !stream.in_flight.borrow().is_empty();
+        if let Some(Ok(message)) = &next
+            && waits
+            && message.len() <= COPIED_PAYLOAD_BYTES_MAX
+            && proxy.share.fill().allows_relay_batches()
+        {
+            batch.extend_from_slice(&prefix(message.len()));
+            batch.extend_from_slice(message);
+            if batch.len() >= RELAY_REQUEST_BATCH_BYTES {
+                send_batch(&mut batch);
             }
-            Poll::Ready(None) => {
-                *requests = None;
-                proxy.out.push(RelayRequest::HalfClose(call));
+            continue;
+        }
+        send_batch(&mut batch);
+        if !matches!(next, Some(Ok(_))) {
+            *requests = None;
+        }
+        match next {
+            Some(Ok(message)) if waits => {
+                send(NextRequests::One(Ok(Bytes::copy_from_slice(&message))));
             }
+            Some(message) => send(NextRequests::One(message)),
+            None => proxy.out.push(RelayRequest::HalfClose(call)),
         }
     }
+    send_batch(&mut batch);
 }
 
 impl Handler for Proxy {

@@ -1,4 +1,4 @@
-//! Batches the small responses of one watch stream.
+//! Batches the small responses of one stream.
 //!
 //! A stream with many watchers sends many small responses, and each frame has a fixed cost for both
 //! the server and the client. gRPC messages are independent of frame boundaries, so one DATA frame
@@ -14,14 +14,14 @@
 
 use std::ops::Range;
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 use ringbolt_engine::watch::{watch_id, watch_id_bytes};
 use smallvec::SmallVec;
 
-use crate::codec::grpc::framing::{PREFIX_BYTES, prefix};
+use crate::codec::grpc::framing::{PREFIX_BYTES, prefix, split_first};
 use crate::limits::{BUNDLE_MESSAGES_MAX, FRAME_SENT_BYTES_MAX};
 
-/// A batch of watch responses. It may cross shards.
+/// A batch of responses. It may cross shards.
 #[derive(Debug, Default)]
 pub struct Bundle {
     /// The responses from `add`, with their prefixes.
@@ -52,6 +52,13 @@ impl Bundle {
         let end = self.bytes.len();
         let (header, events) = (header_at..header_at + header.len(), end - events.len()..end);
         self.last = Parts { header, events };
+    }
+
+    /// Adds a response of any kind that is already encoded, and returns its size with its prefix.
+    pub fn add_encoded(&mut self, message: &[u8]) -> usize {
+        // Protobuf leaves out a watch id of 0.
+        self.add(message, 0, &[]);
+        PREFIX_BYTES + message.len()
     }
 
     /// Adds the last response again, for the watcher `id`.
@@ -110,11 +117,7 @@ impl Bundle {
     /// The responses, one by one and without their prefixes.
     pub(super) fn messages(self) -> impl Iterator<Item = Bytes> {
         let (count, mut bytes) = self.encode();
-        (0..count).map(move |_| {
-            bytes.advance(1);
-            let size = usize::try_from(bytes.get_u32()).expect("a message fits the memory");
-            bytes.split_to(size)
-        })
+        (0..count).map(move |_| split_first(&mut bytes))
     }
 }
 

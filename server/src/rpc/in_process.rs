@@ -26,7 +26,7 @@ use ringbolt_io::local::Notify;
 use ringbolt_io::{Io, MonoTime};
 use ringbolt_proto::method::{METHODS, Method, Mode, Name};
 
-use super::remote::{RelayResponse, RemoteCall};
+use super::remote::{NextRequests, RelayResponse, RemoteCall};
 use super::state::{is_read, is_work, record_overload, rejects_watch};
 use super::subject::Subject;
 use super::timing::{Delivery, Marks, Timing};
@@ -212,7 +212,7 @@ impl CallSender {
         let bytes = charge.bytes() + QUEUED_MESSAGE_BYTES + message.len();
         charge.set(bytes);
         self.exchange.subject.borrow_mut().set_request(self.exchange.method.name, &message);
-        self.call.push_message(Ok(message));
+        self.call.push_requests(NextRequests::One(Ok(message)));
     }
 }
 

@@ -42,6 +42,11 @@ impl<T: Send + 'static> Outbox<T> {
         }
     }
 
+    /// Lets `change` add to the last queued message, if that has not been sent yet.
+    pub fn change_last<R>(&self, change: impl FnOnce(&mut T) -> Option<R>) -> Option<R> {
+        self.batch.borrow_mut().last_mut().and_then(change)
+    }
+
     /// Queues a message that goes with the next batch, or after `delay`. A batch of its own would
     /// wake the other shard once more.
     pub fn push_lazily(self: &Rc<Self>, io: &Io, value: T, delay: Duration) {

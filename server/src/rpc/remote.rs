@@ -27,12 +27,13 @@ use super::state::{FanOut, Waiters};
 use super::timing::Marks;
 use super::{Bundle, ClientInfo, DecodedRequest, DecodedResponse};
 use crate::budget::{BudgetShare, Charge, Owner};
+use crate::codec::grpc::framing::split_first;
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::Response;
 use crate::codec::http2::StreamClosed;
 use crate::limits::{
-    RELAY_CALLS_REUSED_MAX, RELAY_CHUNKS_MAX, RELAY_RECEIPT_BYTES, STREAM_QUEUE_BYTES_MAX,
-    STREAM_QUEUE_LOW_MEMORY_BYTES,
+    COPIED_PAYLOAD_BYTES_MAX, RELAY_CALLS_REUSED_MAX, RELAY_CHUNKS_MAX, RELAY_QUEUE_BYTES,
+    RELAY_RECEIPT_BYTES, STREAM_QUEUE_BYTES_MAX, STREAM_QUEUE_LOW_MEMORY_BYTES,
 };
 
 /// Identifies a call within a relay channel. The id is reused after the call has ended (RY4).
@@ -65,6 +66,24 @@ pub enum FirstRequest {
     Drafted(Command, Draft),
     /// What remains of `Drafted` when the command has been taken.
     Draft(Draft),
+}
+
+/// What a bidirectional stream receives next. Either kind takes one unit of the stream's credit.
+pub enum NextRequests {
+    /// One message, or the reason why it could not be read.
+    One(Result<Bytes, Status>),
+    /// At least one small message, each with its gRPC prefix.
+    Batch(Bytes),
+}
+
+impl NextRequests {
+    /// The size in bytes.
+    pub fn size(&self) -> usize {
+        match self {
+            NextRequests::One(Ok(bytes)) | NextRequests::Batch(bytes) => bytes.len(),
+            NextRequests::One(Err(_)) => 0,
+        }
+    }
 }
 
 /// A message from the home shard to the shard of the connection.
@@ -114,7 +133,7 @@ pub enum RelayResponse {
     FanOutFull(CallId, ConnectionId),
     /// The final status of a call that does not end with `Unary`.
     End(CallId, Status),
-    /// The handler consumed a request message, so the proxy may forward another.
+    /// The handler has consumed all of the oldest [`NextRequests`], so the proxy may forward more.
     Consumed(CallId),
     /// The response to a request that is not gRPC.
     Http(CallId, Box<Response>),
@@ -197,6 +216,17 @@ impl RemoteCalls {
         }
     }
 
+    /// Adds `message` to the last response in the outbox, if that is a bundle of `call` with room.
+    /// Returns by how much the bundle has grown.
+    fn add_to_last_bundle(&self, call: CallId, message: &[u8]) -> Option<usize> {
+        self.out.borrow().as_ref()?.change_last(|last| match last {
+            RelayResponse::Bundle(id, bundle) if *id == call && bundle.has_capacity() => {
+                Some(bundle.add_encoded(message))
+            }
+            _ => None,
+        })
+    }
+
     /// Charges `bytes` of responses until the proxy has taken them (RY8).
     #[inline]
     fn charge_in_mailbox(&self, bytes: usize) {
@@ -246,7 +276,7 @@ pub(crate) struct RemoteCall {
     /// The call is unary, and its user has not been reported.
     lacks_user: Cell<bool>,
     first: RefCell<FirstRequest>,
-    inbox: RefCell<VecDeque<Result<Bytes, Status>>>,
+    inbox: RefCell<VecDeque<NextRequests>>,
     /// The client has sent its last message.
     ended: Cell<bool>,
     close_code: Cell<Option<Code>>,
@@ -267,6 +297,10 @@ pub(crate) struct RemoteCall {
 
 impl RemoteCall {
     fn new(id: CallId, origin: Origin, mode: Mode, request: FirstRequest) -> RemoteCall {
+        let queue_bytes_max = match origin {
+            Origin::Relay(_) if mode == Mode::Unary => RELAY_QUEUE_BYTES,
+            _ => STREAM_QUEUE_BYTES_MAX,
+        };
         RemoteCall {
             id,
             origin,
@@ -278,7 +312,7 @@ impl RemoteCall {
             close_code: Cell::new(None),
             finished: Cell::new(false),
             in_flight: Cell::new((0, 0)),
-            queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
+            queue_bytes_max: Cell::new(queue_bytes_max),
             connection: OnceCell::new(),
             is_in_fan_out: Cell::new(false),
             waiters: RefCell::default(),
@@ -334,7 +368,18 @@ impl RemoteCall {
         if let FirstRequest::Encoded(message) = self.first.take() {
             return Some(message);
         }
-        let message = self.inbox.borrow_mut().pop_front()?;
+        let next = self.inbox.borrow_mut().pop_front()?;
+        let message = match next {
+            NextRequests::One(message) => message,
+            NextRequests::Batch(mut rest) => {
+                let message = Ok(split_first(&mut rest));
+                if !rest.is_empty() {
+                    self.inbox.borrow_mut().push_front(NextRequests::Batch(rest));
+                    return Some(message);
+                }
+                message
+            }
+        };
         match &self.origin {
             Origin::Relay(table) => table.send(RelayResponse::Consumed(self.id)),
             Origin::InProcess(exchange) => {
@@ -373,7 +418,27 @@ impl RemoteCall {
 
     /// Sends response payload. `total` is the message size if this is a message's first chunk.
     pub fn send(&self, total: Option<usize>, bytes: Bytes) -> Result<(), StreamClosed> {
-        self.send_as(bytes.len(), |call| RelayResponse::Chunk { call, total, bytes })
+        let is_small_message =
+            total == Some(bytes.len()) && bytes.len() <= COPIED_PAYLOAD_BYTES_MAX;
+        match &self.origin {
+            Origin::Relay(table) if self.is_bidi && is_small_message => {
+                self.send_in_bundle(table, &bytes)
+            }
+            _ => self.send_as(bytes.len(), |call| RelayResponse::Chunk { call, total, bytes }),
+        }
+    }
+
+    /// Sends a small message together with those that the stream has just sent. A client may create
+    /// thousands of watchers at once, and each message between shards has a fixed cost.
+    fn send_in_bundle(&self, table: &RemoteCalls, message: &[u8]) -> Result<(), StreamClosed> {
+        self.check_open()?;
+        if let Some(bytes) = table.add_to_last_bundle(self.id, message) {
+            self.count_sent(bytes, 0);
+            return Ok(());
+        }
+        let mut bundle = Bundle::default();
+        bundle.add_encoded(message);
+        self.send_bundle(bundle)
     }
 
     /// Sends the messages of `bundle`: to another shard as they are, and in process one by one.
@@ -395,19 +460,28 @@ impl RemoteCall {
         bytes: usize,
         response: impl FnOnce(CallId) -> RelayResponse,
     ) -> Result<(), StreamClosed> {
-        if self.close_code.get().is_some() || self.finished.get() {
-            return Err(StreamClosed);
-        }
-        let (in_flight, chunks) = self.in_flight.get();
-        self.in_flight.set((in_flight + bytes, chunks + 1));
+        self.check_open()?;
         self.deliver(response(self.id));
+        self.count_sent(bytes, 1);
+        Ok(())
+    }
+
+    fn check_open(&self) -> Result<(), StreamClosed> {
+        match self.close_code.get().is_some() || self.finished.get() {
+            true => Err(StreamClosed),
+            false => Ok(()),
+        }
+    }
+
+    /// Takes the credit for a response that has been queued, and charges it.
+    fn count_sent(&self, bytes: usize, chunks: usize) {
+        self.in_flight.update(|(in_flight, count)| (in_flight + bytes, count + chunks));
         self.charge_in_mailbox(bytes);
         if let Some(connection) = self.connection.get().filter(|_| self.is_in_fan_out.get())
             && connection.fan_out.on_queued(bytes)
         {
             self.deliver_one(RelayResponse::FanOutFull(self.id, connection.id));
         }
-        Ok(())
     }
 
     /// Charges `bytes` of the response while it is on its way to another shard.
@@ -477,9 +551,9 @@ impl RemoteCall {
         }
     }
 
-    /// Queues the next request message of a bidirectional stream.
-    pub fn push_message(&self, message: Result<Bytes, Status>) {
-        self.inbox.borrow_mut().push_back(message);
+    /// Queues the next requests of a bidirectional stream.
+    pub fn push_requests(&self, requests: NextRequests) {
+        self.inbox.borrow_mut().push_back(requests);
         self.wake(|waiters| waiters.next.take());
     }
 

@@ -18,6 +18,7 @@ type Row<T> = (usize, &'static str, fn(T) -> bool);
 const AS_THE_ROOM_FILLS: &[Row<Fill>] = &[
     (ROOM / 4, "buffers shrink", Fill::must_shrink_buffers),
     (ROOM / 4, "the relay keeps no copies", |it| !it.allows_relay_copies()),
+    (ROOM / 4, "the relay forwards requests singly", |it| !it.allows_relay_batches()),
     (ROOM / 2 - 2 * MIB, "2 MiB more must wait", |it| !it.fits_reservation(2 * MIB, 2 * MIB)),
     (ROOM / 2, "busy connections are not read", Fill::must_pause_busy_connections),
     (ROOM / 2, "large lists queue", Fill::must_queue_large_lists),

@@ -257,6 +257,13 @@ pub fn prefix(size: usize) -> [u8; PREFIX_BYTES] {
     [0, a, b, c, d]
 }
 
+/// Splits the first message off `messages`, which are whole and have prefixes from [`prefix`].
+pub fn split_first(messages: &mut Bytes) -> Bytes {
+    messages.advance(1);
+    let size = usize::try_from(messages.get_u32()).expect("a message fits the memory");
+    messages.split_to(size)
+}
+
 /// Decodes a request message as etcd does. Stack use is bounded at any nesting depth, because a
 /// nested transaction is decoded only as deep as the engine inspects it.
 ///

@@ -1,4 +1,4 @@
-//! Large values across the relay, between a complete member and a client.
+//! Large values and bursts of small messages across the relay, between a member and a client.
 
 use std::cell::{Cell, RefCell};
 use std::ops::Range;
@@ -11,8 +11,8 @@ use ringbolt_io::sim::{SimConfig, World};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::watch_request::RequestUnion;
 use ringbolt_proto::etcdserverpb::{
-    PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, RangeRequest, RangeResponse,
+    RangeStreamResponse, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use ringbolt_proto::method::{Mode, Name};
 use ringbolt_proto::mvccpb::KeyValue;
@@ -23,9 +23,12 @@ use super::member::{unary, with_client};
 use super::{PORT, serve};
 use crate::budget::{BudgetShare, Owner};
 use crate::codec::grpc::Status;
+use crate::codec::grpc::framing::{PREFIX_BYTES, prefix};
 use crate::codec::http2::StreamId;
 use crate::codec::http2::frame::{kind, put_settings, put_window_update};
-use crate::limits::{READ_PAUSE_MAX, RESPONSE_EXEMPT_BYTES};
+use crate::limits::{
+    RANGE_CHUNK_BYTES, READ_PAUSE_MAX, RELAY_MESSAGES_IN_FLIGHT_MAX, RESPONSE_EXEMPT_BYTES,
+};
 use crate::rpc::{Call, Service};
 
 const KEYS: u32 = 24;
@@ -116,6 +119,72 @@ fn a_small_message_does_not_overtake_a_waiting_part() {
         let response = unary(&mut client, 1, "Maintenance/Snapshot", &()).await;
         assert_eq!(response.messages().concat(), b"largesmall");
     });
+}
+
+/// Opens a keep-alive stream, and renews the leases 1 to `count` in a single burst.
+async fn send_keep_alives(client: &mut Client, count: i64, end: bool) {
+    client.call(1, "Lease/LeaseKeepAlive", &[]);
+    let framed = (1..=count).flat_map(|id| {
+        let message = LeaseKeepAliveRequest { id }.encode_to_vec();
+        [&prefix(message.len())[..], &message].concat()
+    });
+    client.payload(1, &Vec::from_iter(framed), end);
+    client.flush().await;
+}
+
+/// The home shard gets a burst of small requests without a round trip, and they stay charged until
+/// its handler takes them. Under memory pressure it gets only a few.
+#[test]
+fn small_requests_cross_in_batches_unless_memory_is_short() {
+    for (is_short, expected) in [(false, 2000), (true, RELAY_MESSAGES_IN_FLIGHT_MAX)] {
+        let mock = Rc::new(Mock::default());
+        with_service(Some(mock.clone()), async move |mut client, share| {
+            share.recharge(Owner::Connections, 0, usize::from(is_short) * share.bytes() / 3);
+            send_keep_alives(&mut client, 2000, false).await;
+            client.io.sleep(Duration::from_millis(100)).await;
+            let mut call = mock.0.take().remove(0);
+            let messages = Vec::from_iter(std::iter::from_fn(|| call.requests.try_next()));
+            assert_eq!(messages.len(), expected);
+            assert!(share.usage()[Owner::Calls as usize] > 2000 * PREFIX_BYTES);
+            drop(call);
+            wake_server(&mut client).await;
+        });
+    }
+}
+
+#[test]
+fn a_burst_of_requests_is_answered_in_order_before_the_stream_ends() {
+    with_service(None, async |mut client, _| {
+        put_settings(&mut client.out, &[(4, 1 << 30)]);
+        send_keep_alives(&mut client, 8000, true).await;
+        let response = client.response(1).await;
+        let responses = response.messages().into_iter().map(LeaseKeepAliveResponse::decode);
+        assert!(responses.map(|it| it.expect("a response").id).eq(1..=8000));
+        assert_eq!(response.status().0, "0");
+    });
+}
+
+/// The home shard may send a whole socket write of a large response before it needs credit, but
+/// little under memory pressure.
+#[test]
+fn a_large_response_has_credit_for_several_chunks_unless_memory_is_short() {
+    for (is_short, expected) in [(false, 4), (true, 1)] {
+        let mock = Rc::new(Mock::default());
+        with_service(Some(mock.clone()), async move |mut client, share| {
+            share.recharge(Owner::Connections, 0, usize::from(is_short) * share.bytes() / 3);
+            pipeline(&mut client, "KV/Range", &all().encode_to_vec(), 49..50).await;
+            let call = mock.0.take().remove(0);
+            let (mut total, mut chunks) = (Some(100 * RANGE_CHUNK_BYTES), 0);
+            while call.responder.has_capacity() {
+                let chunk = vec![0; RANGE_CHUNK_BYTES].into();
+                call.responder.send_part(total.take(), chunk).expect("it is open");
+                chunks += 1;
+            }
+            assert_eq!(chunks, expected);
+            drop(call);
+            wake_server(&mut client).await;
+        });
+    }
 }
 
 /// The three kinds of read, with a request for each.
