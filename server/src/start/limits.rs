@@ -63,6 +63,8 @@ pub const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
 pub const RESPONSE_TIME_MAX: Duration = Duration::from_secs(7);
 /// How often shutdown checks whether the calls have finished.
 pub const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The first pause between two such checks. It doubles up to [`DRAIN_POLL_INTERVAL`].
+pub const DRAIN_POLL_INTERVAL_MIN: Duration = Duration::from_micros(250);
 /// How long the coordinator waits for the next shard to exit during shutdown.
 pub const STOP_TIME_MAX: Duration = Duration::from_secs(30);
 /// Capacity of a shard's mailbox for commands.

@@ -9,7 +9,9 @@ use ringbolt_engine::replica::Replica;
 use ringbolt_io::Io;
 
 use super::keyspace::RunningKeyspace;
-use super::limits::{DRAIN_POLL_INTERVAL, DRAIN_TIME_MAX, RESPONSE_TIME_MAX};
+use super::limits::{
+    DRAIN_POLL_INTERVAL, DRAIN_POLL_INTERVAL_MIN, DRAIN_TIME_MAX, RESPONSE_TIME_MAX,
+};
 use super::startup_log::{member_fields, time};
 use crate::limits::CLOSE_TIME_MAX;
 use crate::log;
@@ -100,8 +102,9 @@ pub async fn close(io: &Io, running: &[Rc<RunningKeyspace>], remote_connections:
 
 /// Polls `busy` until it is false, for at most `time_max`.
 async fn wait_while(io: &Io, time_max: Duration, busy: impl Fn() -> bool) {
-    let until = io.now() + time_max;
-    while busy() && io.now() < until {
-        io.sleep(DRAIN_POLL_INTERVAL).await;
+    let started = io.now();
+    while busy() && io.now() < started + time_max {
+        // Most waits are only for another shard to wake up, so the first pauses are short.
+        io.sleep(io.now().since(started).clamp(DRAIN_POLL_INTERVAL_MIN, DRAIN_POLL_INTERVAL)).await;
     }
 }
