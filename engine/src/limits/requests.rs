@@ -41,8 +41,11 @@ pub const TURN_CLOCK_ENTRIES: usize = 16;
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Heartbeat intervals between checks for timed-out requests, when Raft needs no ticks.
 pub const IDLE_TICKS: u32 = 5;
-/// How often the leader checks for expired leases. etcd uses the same interval.
+/// The longest time between two checks for expired leases. etcd always waits this long.
 pub const LEASE_TICK: Duration = Duration::from_millis(500);
+/// The shortest time between two checks for expired leases. The leases that expire in this time
+/// share their WAL writes.
+pub const LEASE_TICK_MIN: Duration = Duration::from_millis(50);
 /// The longest normal gap between two reads of the lease clock. Time beyond it counts as a stall of
 /// the shard, and not against leases.
 pub const LEASE_CLOCK_GAP_MAX: Duration = Duration::from_millis(750);

@@ -36,7 +36,7 @@ use super::turn::View;
 use crate::lease::{Deadlines, Renewal};
 use crate::limits::{
     LEASE_CLOCK_GAP_MAX, LEASE_REQUESTS_MAX, LEASE_REVOKES_IN_FLIGHT_MAX, LEASE_REVOKES_KEYS_MAX,
-    LEASES_DUE_PER_TURN_MAX, LEASES_PER_SLICE,
+    LEASE_TICK, LEASE_TICK_MIN, LEASES_DUE_PER_TURN_MAX, LEASES_PER_SLICE,
 };
 use crate::state::{Command, Reply, State};
 use crate::store::config::ReplicaConfig;
@@ -287,6 +287,13 @@ impl Lessor {
     pub(super) fn set_paused(&mut self, is_paused: bool) {
         self.now();
         self.clock.is_paused = is_paused;
+    }
+
+    /// How long the caller waits before it calls `collect_expired` again: until the next deadline,
+    /// within limits. It must not wait longer than `LEASE_TICK`, because leases come meanwhile.
+    pub(super) fn time_to_next_check(&mut self) -> Duration {
+        let left = self.deadlines.next().map_or(LEASE_TICK, |next| next.since(self.now()));
+        left.clamp(LEASE_TICK_MIN, LEASE_TICK)
     }
 
     /// Queues up to `LEASES_DUE_PER_TURN_MAX` expired leases for revocation. Returns whether any

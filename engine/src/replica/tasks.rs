@@ -170,7 +170,8 @@ impl Replica {
     async fn revoke_expired_leases(self: Rc<Self>) {
         let completed = Rc::new(Notify::default());
         loop {
-            self.io.sleep(LEASE_TICK).await;
+            let pause = self.lessor.borrow_mut().time_to_next_check();
+            self.io.sleep(pause).await;
             // Revoke all expired leases, in throttled batches so that client requests still run.
             while self.lessor.borrow_mut().collect_expired() {
                 let mut next = self.io.now() + LEASE_REVOKES_INTERVAL;

@@ -148,6 +148,24 @@ fn lease_expiry_deletes_attached_keys() {
     });
 }
 
+/// A lease is revoked soon after its deadline, wherever that lies between two ticks.
+#[test]
+fn a_lease_ends_just_after_its_ttl() {
+    Harness::new(3).run(|io| async move {
+        let replica = Replica::open(io.clone(), config(Mode::Memory)).await.expect("it opens");
+        for id in 1..=5 {
+            io.sleep(Duration::from_millis(130)).await;
+            let start = io.now();
+            replica.propose(grant(id, 3)).await.expect("the id is free");
+            replica.propose(put_with_lease("a", id)).await.expect("the lease is there");
+            io.sleep_until(start + Duration::from_millis(2999)).await;
+            assert!(value(&replica, "a").is_some());
+            io.sleep_until(start + Duration::from_millis(3060)).await;
+            assert_eq!(value(&replica, "a"), None);
+        }
+    });
+}
+
 /// Two thousand leases that expire together are all revoked without starving a client write.
 #[test]
 fn many_leases_expire_together() {
