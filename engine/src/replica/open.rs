@@ -14,7 +14,7 @@ use ringbolt_io::{Io, TaskHandle};
 
 use super::capacity::space_alarm::SpaceAlarm;
 use super::checkpointer::Checkpointer;
-use super::cluster::{Cluster, is_blank, raft_membership, warn_if_even};
+use super::cluster::{Cluster, begin_first_election, is_blank, raft_membership, warn_if_even};
 use super::compactor::Compactor;
 use super::disk::monitor::DiskMonitor;
 use super::history::histories::Histories;
@@ -393,7 +393,9 @@ impl Replica {
     /// Catches up with the leader and publishes the attributes, however long that takes.
     async fn ready_in_cluster(&self) -> Result<(), OpenError> {
         self.refuse_downgrade()?;
+        let mut has_begun_election = false;
         while self.lifecycle.is_open() {
+            has_begun_election = has_begun_election || begin_first_election(self);
             if self.has_leader()
                 && !self.view.get().is_recovering
                 && self.read_index().await.is_ok()
@@ -411,7 +413,8 @@ impl Replica {
                 };
                 match self.attributes_to_publish().filter(|_| is_set_up) {
                     None if is_set_up => return Ok(()),
-                    None => {}
+                    // A leader need not wait for its next tick to propose them.
+                    None => self.cluster.duty_due.notify(),
                     // After a timeout or a change of leader, the next round tries again.
                     Some(command) => drop(self.propose_at_open(command).await),
                 }

@@ -46,6 +46,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_consensus::Report;
 use ringbolt_io::local::{Notify, Promise};
 use ringbolt_io::{Io, MonoTime, WallTime};
 
@@ -309,4 +310,25 @@ impl Replica {
             self.cluster.network.spawn(name, task(replica));
         }
     }
+}
+
+/// Begins the first election at once if all voters are linked, and none has ever had a leader.
+/// Returns whether it has. If other hosts can reach this member, the election timeout stays in
+/// force, so that a cluster there that counts it as a member has time to dial it.
+pub(super) fn begin_first_election(replica: &Replica) -> bool {
+    let Replica { cluster, config, identity, .. } = replica;
+    let is_new = |report: Report| report.term <= 1 && !report.is_recovering;
+    let is_ready = |id| match id == identity.member_id {
+        true => is_new(replica.core.borrow().node.own_report()),
+        false => {
+            cluster.network.has_link(id)
+                && cluster.peer_status(id, |it| it.report).is_some_and(is_new)
+        }
+    };
+    let is_due =
+        !config.cluster.is_reachable && replica.members().voters().all(|voter| is_ready(voter.id));
+    if is_due {
+        cluster.failover.begin(replica.io.now(), config.election_timeout());
+    }
+    is_due
 }

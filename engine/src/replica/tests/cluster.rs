@@ -183,6 +183,21 @@ impl Cluster {
     }
 }
 
+/// New members wait for the election timeout only if a voter is missing, or if other hosts can
+/// reach them.
+#[test]
+fn new_members_on_one_host_elect_a_leader_at_once() {
+    for (count, is_reachable, is_quick) in [(3, false, true), (2, false, false), (3, true, false)] {
+        let mut cluster = Cluster::stopped(Mode::Safe);
+        for member in 0..count {
+            cluster.configs[member].cluster.is_reachable = is_reachable;
+            cluster.start(member);
+        }
+        cluster.world.run_for(SECOND / 2);
+        assert!((0..count).all(|member| cluster.is_ready(member) == is_quick), "{count} members");
+    }
+}
+
 /// When the leader is killed, the followers elect a new one at once, and propose again what the
 /// dead leader never appended.
 #[test]
