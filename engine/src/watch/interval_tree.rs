@@ -7,10 +7,12 @@
 //! insert ─► `unsorted`, searched linearly ──(too many)──► moved to `sorted` by `rebuild`
 //! remove ─► node marked `removed` ──(over half of the nodes)──► dropped by `rebuild`
 //! ```
-//! - IT1: a node's `end_max` is the greatest range end in its subtree, including removed nodes.
+//! - IT1: a node's `ends_last` is the node with the greatest range end in its subtree, including
+//!   removed nodes.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -34,7 +36,8 @@ struct Node {
     end: End,
     group: usize,
     removed: bool,
-    end_max: End,
+    /// An index into `sorted`. A copy of that end would make a rebuild several times as slow.
+    ends_last: usize,
 }
 
 impl IntervalTree {
@@ -65,45 +68,52 @@ impl IntervalTree {
         let has_key = |(start, end): &(Bytes, End)| start <= key && is_before(key, end);
         let unsorted = self.unsorted.iter().filter(|(_, range)| has_key(range));
         out.extend(unsorted.map(|(group, _)| *group));
-        matching(&self.sorted, key, out);
+        matching(&self.sorted, &self.sorted, key, out);
     }
 
     fn rebuild(&mut self) {
         self.sorted.retain(|node| !node.removed);
         self.removed_count = 0;
         let unsorted = std::mem::take(&mut self.unsorted).into_iter();
-        self.sorted.extend(unsorted.map(|(group, (start, end))| {
-            let end_max = end.clone();
-            Node { start, end, group, removed: false, end_max }
+        self.sorted.extend(unsorted.map(|(group, (start, end))| Node {
+            start,
+            end,
+            group,
+            removed: false,
+            ends_last: 0,
         }));
         self.sorted.sort_by(|a, b| (&a.start, a.group).cmp(&(&b.start, b.group)));
-        compute_end_max(&mut self.sorted);
+        let all = 0..self.sorted.len();
+        find_ends_last(&mut self.sorted, all);
     }
 }
 
-/// Searches the subtree `nodes`, whose root is its middle node.
-fn matching(nodes: &[Node], key: &[u8], out: &mut Vec<usize>) {
+/// Searches `nodes`, a subtree of `all` whose root is its middle node.
+fn matching(all: &[Node], nodes: &[Node], key: &[u8], out: &mut Vec<usize>) {
     let Some(root) = nodes.get(nodes.len() / 2) else { return };
-    if !is_before(key, &root.end_max) {
+    if !is_before(key, &all[root.ends_last].end) {
         return;
     }
-    matching(&nodes[..nodes.len() / 2], key, out);
+    matching(all, &nodes[..nodes.len() / 2], key, out);
     if root.start <= key {
         if !root.removed && is_before(key, &root.end) {
             out.push(root.group);
         }
-        matching(&nodes[nodes.len() / 2 + 1..], key, out);
+        matching(all, &nodes[nodes.len() / 2 + 1..], key, out);
     }
 }
 
-/// Establishes IT1 for the subtree `nodes`, and returns its greatest range end.
-fn compute_end_max(nodes: &mut [Node]) -> Option<End> {
-    let middle = nodes.len() / 2;
-    let (before, rest) = nodes.split_at_mut(middle);
-    let (root, after) = rest.split_first_mut()?;
-    let below = compute_end_max(before).into_iter().chain(compute_end_max(after));
-    root.end_max = below.fold(root.end.clone(), |a, b| if is_less(&a, &b) { b } else { a });
-    Some(root.end_max.clone())
+/// Establishes IT1 for the `subtree` of `all`, and returns its root's `ends_last`.
+fn find_ends_last(all: &mut [Node], subtree: Range<usize>) -> Option<usize> {
+    if subtree.is_empty() {
+        return None;
+    }
+    let root = subtree.start + subtree.len() / 2;
+    let below = [subtree.start..root, root + 1..subtree.end].map(|side| find_ends_last(all, side));
+    let later = |a: usize, b: usize| if is_less(&all[a].end, &all[b].end) { b } else { a };
+    let last = below.into_iter().flatten().fold(root, later);
+    all[root].ends_last = last;
+    Some(last)
 }
 
 fn is_before(key: &[u8], end: &End) -> bool {
@@ -181,7 +191,7 @@ mod tests {
         ranges.matching(b"k/07000/c", &mut found);
         assert_eq!(found, [7000]);
         let below = |nodes: &[Node]| {
-            nodes.iter().filter(|node| is_before(b"k/09000", &node.end_max)).count()
+            nodes.iter().filter(|node| is_before(b"k/09000", &nodes[node.ends_last].end)).count()
         };
         // A node can be entered only if its subtree ends after the key. That holds for a tenth of
         // the nodes, plus their ancestors.
