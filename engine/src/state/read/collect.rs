@@ -44,7 +44,8 @@ pub(super) struct Collector {
 enum Buffer {
     InKeyOrder(Vec<KeyValue>),
     Encoded(EncodedKvs),
-    Sorted(BTreeMap<(SortKey, usize), Unbuilt>),
+    /// The key-values are boxed, because each insertion moves several entries of a node.
+    Sorted(BTreeMap<(SortKey, usize), Box<Unbuilt>>),
 }
 
 /// A key-value, and its value if that is a patch, which is built only as it is emitted.
@@ -243,7 +244,7 @@ impl Collector {
                 if self.hides_lease {
                     kv.lease = 0;
                 }
-                sorted.insert((rank, self.matched), (kv, patched));
+                sorted.insert((rank, self.matched), Box::new((kv, patched)));
                 // If the limit applies in key order, etcd sorts `limit + 1` keys and then
                 // truncates.
                 let capacity =
@@ -271,8 +272,9 @@ impl Collector {
                 let (mut kvs, mut bytes) = (Vec::new(), 0);
                 while kvs.len() < count_max
                     && bytes < budget.bytes
-                    && let Some((_, (mut kv, patched))) = sorted.pop_first()
+                    && let Some((_, unbuilt)) = sorted.pop_first()
                 {
+                    let (mut kv, patched) = *unbuilt;
                     let patched = patched.as_deref().map(Value::get);
                     bytes += kv.key.len() + patched.map_or(kv.value.len(), ValueRef::len);
                     if let Some(value) = patched {
