@@ -196,6 +196,7 @@ fn frames_without_claim() -> Vec<Frame> {
         Frame::SnapshotDone,
         Frame::Attach(9),
         Frame::Ping,
+        Frame::Suspicion(3),
     ]
 }
 
@@ -221,8 +222,8 @@ fn frames_match_golden_bytes() {
     }
     let lines = text.lines().map(str::trim_end);
     assert!(lines.eq(include_str!("frames.txt").lines()), "\n{text}");
-    assert!(types.iter().copied().eq(1..=18), "{types:?}");
-    assert_eq!(decode(&[19]), Ok(None), "each type needs an example");
+    assert!(types.iter().copied().eq(1..=19), "{types:?}");
+    assert_eq!(decode(&[20]), Ok(None), "each type needs an example");
 }
 
 /// The wire codes of the enum values below are positions in tables, or discriminants, so reordering

@@ -179,7 +179,7 @@ fn a_suspicion_without_a_quorum_changes_nothing() {
 #[test]
 fn a_wrong_verdict_turns_the_detector_off_for_five_minutes() {
     let mut cluster = start_with(LinkShape::default());
-    for (calm_s, elections) in [(0, 1), (2, 0), (280, 0), (20, 1), (400, 0)] {
+    for (calm_s, elections) in [(0, 1), (2, 0), (280, 0), (20, 1)] {
         cluster.world.run_for(calm_s * SECOND);
         let [leader, follower, _] = cluster.roles();
         let term = cluster.replica(follower).status().term;
@@ -187,6 +187,9 @@ fn a_wrong_verdict_turns_the_detector_off_for_five_minutes() {
         cluster.world.run_for(SECOND);
         assert_eq!(cluster.replica(follower).status().term, term + elections, "after {calm_s} s");
     }
+    // One member has taken part in both verdicts, and has doubled its backoff.
+    let backoffs = [0, 1, 2].map(|member| cluster.replica(member).status().detector_backoff);
+    assert!(backoffs.iter().any(|backoff| *backoff > 590 * SECOND), "{backoffs:?}");
 }
 
 /// The leader is alive, and believes that it leads while its successor takes writes. It must
