@@ -14,6 +14,10 @@ pub const COMPACTION_BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(20)
 pub const HASH_STEP_RECORDS: usize = 500;
 /// This many value bytes count as one more record, so a step hashes at most about a megabyte.
 pub const HASH_RECORD_BYTES: usize = 2048;
+/// `HashKV` collects its input in blocks of this size. Small in tests, whose stores are small.
+pub const HASH_BLOCK_BYTES: usize = if cfg!(test) { 300 } else { 24 * 1024 };
+/// A longer piece of a value is hashed where it is, without a copy into the block.
+pub const HASH_COPIED_BYTES_MAX: usize = if cfg!(test) { 100 } else { 4096 };
 /// A smaller value is never a patch or a base: the search would cost more than it saves.
 pub const PATCHED_VALUE_BYTES_MIN: usize = 320;
 /// A larger value is never a patch or a base either, because the search would hold up the shard.

@@ -14,7 +14,9 @@
 
 use std::collections::VecDeque;
 
-use crate::limits::{COMPACTION_HASHES_KEPT, HASH_RECORD_BYTES};
+use crate::limits::{
+    COMPACTION_HASHES_KEPT, HASH_BLOCK_BYTES, HASH_COPIED_BYTES_MAX, HASH_RECORD_BYTES,
+};
 use crate::patch::append_checksum;
 use crate::{Reason, Revision};
 
@@ -22,6 +24,7 @@ use super::Mvcc;
 use super::range::KeyRange;
 use super::revision_log::FullRevision;
 use super::scan::ScanCursor;
+use super::value::ValueRef;
 use super::view::{EventRef, HashKv, Kind};
 
 /// The name of etcd's bbolt bucket for key-values. It is the first input to the hash.
@@ -72,6 +75,9 @@ impl Digest {
     }
 
     fn with(self, bytes: &[u8]) -> Digest {
+        if bytes.is_empty() {
+            return self;
+        }
         Digest { crc: crc32c::crc32c_append(self.crc, bytes), bytes: self.bytes + bytes.len() }
     }
 
@@ -84,6 +90,7 @@ impl Digest {
 /// Accumulates the hash of the records up to `revision`.
 #[derive(Clone, Debug)]
 pub(super) struct Hasher {
+    /// The digest of the input before `block`.
     digest: Digest,
     compacted: Revision,
     revision: Revision,
@@ -95,39 +102,34 @@ pub(super) struct Hasher {
     /// The revision of the empty record of etcdutl's `--bump-revision` ([`Mvcc::bump`]), until that
     /// record is hashed.
     bump: Option<Revision>,
-    scratch: Vec<u8>,
+    /// Input that is not hashed yet. A CRC is several times faster over one block than over the many
+    /// short fields and pieces in it.
+    block: Vec<u8>,
 }
 
 impl Hasher {
     /// Starts a hash. The caller must set `keeps_any` before it feeds the first record.
     pub(super) fn new(compacted: Revision, revision: Revision, bump: Option<Revision>) -> Hasher {
         let digest = Digest::default();
-        let scratch = Vec::with_capacity(64);
+        let block = Vec::with_capacity(2 * HASH_COPIED_BYTES_MAX);
         let bump = bump.filter(|bump| *bump <= revision);
-        Hasher {
-            digest,
-            compacted,
-            revision,
-            keeps_any: false,
-            trusts_patches: false,
-            bump,
-            scratch,
-        }
+        Hasher { digest, compacted, revision, keeps_any: false, trusts_patches: false, bump, block }
     }
 
     /// Hashes the next record. `kept` says whether a compaction at the hash's revision keeps it.
     pub(super) fn feed(&mut self, event: &EventRef<'_>, kept: bool) {
         if self.admit(event, kept) {
-            self.digest = self.append(self.digest, event);
+            self.append(event);
         }
     }
 
     /// Hashes the next record, a put that is kept, and returns the digest of that record alone.
     pub(super) fn feed_survivor(&mut self, event: &EventRef<'_>) -> Digest {
-        let own = self.append(Digest::default(), event);
-        if self.admit(event, true) {
-            self.digest = self.digest.then(own);
-        }
+        let is_admitted = self.admit(event, true);
+        let before = self.take_digest();
+        self.append(event);
+        let own = self.take_digest();
+        self.digest = if is_admitted { before.then(own) } else { before };
         own
     }
 
@@ -136,45 +138,68 @@ impl Hasher {
     /// exactly the compacted revision.
     fn admit(&mut self, event: &EventRef<'_>, kept: bool) -> bool {
         if let Some(bump) = self.bump.take_if(|bump| *bump < event.main) {
-            (self.digest, self.keeps_any) = (self.digest.with_bump(bump), true);
+            (self.digest, self.keeps_any) = (self.take_digest().with_bump(bump), true);
         }
         !(event.main > self.revision
             || (event.main <= self.compacted && self.keeps_any && !kept)
             || (event.main == self.compacted && event.kind == Kind::Delete))
     }
 
-    fn append(&mut self, mut digest: Digest, event: &EventRef<'_>) -> Digest {
-        self.scratch.clear();
-        self.scratch.extend_from_slice(&event.main.0.to_be_bytes());
-        self.scratch.push(b'_');
-        self.scratch.extend_from_slice(&event.sub.to_be_bytes());
+    fn append(&mut self, event: &EventRef<'_>) {
+        let block = &mut self.block;
+        block.extend_from_slice(&event.main.0.to_be_bytes());
+        block.push(b'_');
+        block.extend_from_slice(&event.sub.to_be_bytes());
         if event.kind == Kind::Delete {
-            self.scratch.push(b't');
+            block.push(b't');
         }
-        put_bytes_field(&mut self.scratch, 0x0a, event.key);
-        put_number_field(&mut self.scratch, 0x10, event.create.0);
+        put_bytes_field(block, 0x0a, event.key);
+        put_number_field(block, 0x10, event.create.0);
         if event.kind == Kind::Put {
-            put_number_field(&mut self.scratch, 0x18, event.main.0);
+            put_number_field(block, 0x18, event.main.0);
         }
-        put_number_field(&mut self.scratch, 0x20, event.version);
+        put_number_field(block, 0x20, event.version);
         if !event.value.is_empty() {
-            self.scratch.push(0x2a);
-            put_varint(&mut self.scratch, event.value.len() as u64);
-            digest = digest.with(&self.scratch);
-            digest.crc = match self.trusts_patches {
-                true => event.value.extend_checksum(digest.crc),
-                false => event.value.pieces().fold(digest.crc, crc32c::crc32c_append),
-            };
-            digest.bytes += event.value.len();
-            self.scratch.clear();
+            block.push(0x2a);
+            put_varint(block, event.value.len() as u64);
+            self.append_value(event.value);
         }
-        put_number_field(&mut self.scratch, 0x30, event.lease.0);
-        if self.scratch.is_empty() { digest } else { digest.with(&self.scratch) }
+        put_number_field(&mut self.block, 0x30, event.lease.0);
+        self.hash_full_block();
+    }
+
+    fn append_value(&mut self, value: ValueRef<'_>) {
+        if self.trusts_patches {
+            let Digest { crc, bytes } = self.take_digest();
+            self.digest = Digest { crc: value.extend_checksum(crc), bytes: bytes + value.len() };
+            return;
+        }
+        for piece in value.pieces() {
+            if piece.len() > HASH_COPIED_BYTES_MAX {
+                self.digest = self.take_digest().with(piece);
+            } else {
+                self.block.extend_from_slice(piece);
+                self.hash_full_block();
+            }
+        }
+    }
+
+    fn hash_full_block(&mut self) {
+        if self.block.len() >= HASH_BLOCK_BYTES {
+            self.digest = self.take_digest();
+        }
+    }
+
+    /// Returns the digest of all input so far, and starts an empty one.
+    fn take_digest(&mut self) -> Digest {
+        let digest = std::mem::take(&mut self.digest).with(&self.block);
+        self.block.clear();
+        digest
     }
 
     /// Completes the hash. `older` is the digest of the records before the first one that was fed.
     pub(super) fn finish(&self, older: Digest) -> HashKv {
-        let all = Digest::default().with(BUCKET).then(older).then(self.digest);
+        let all = Digest::default().with(BUCKET).then(older).then(self.digest.with(&self.block));
         HashKv {
             hash: self.bump.map_or(all, |bump| all.with_bump(bump)).crc,
             compact_revision: self.compacted.0,
@@ -294,7 +319,7 @@ pub(super) fn digest_of(mvcc: &Mvcc, first: FullRevision, count: usize) -> (Dige
         hasher.feed(&event, true);
         steps += checksum_steps(&event);
     }
-    (hasher.digest, steps)
+    (hasher.take_digest(), steps)
 }
 
 /// The cost of hashing a record for a compaction.
