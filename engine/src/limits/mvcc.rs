@@ -10,6 +10,9 @@ pub const COMPACTION_STEPS: usize = 15;
 pub const COMPACTION_STEPS_PER_SLICE_MAX: usize = 4096;
 /// How often history removal checks whether the reads that block it have finished.
 pub const COMPACTION_BLOCKED_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The index over the version chains lists one in this many versions, at about 30 bytes each. Small
+/// in tests, whose chains are short.
+pub const CHAIN_INDEX_SPACING: usize = if cfg!(test) { 3 } else { 32 };
 /// Records hashed in one step of `HashKV`.
 pub const HASH_STEP_RECORDS: usize = 500;
 /// This many value bytes count as one more record, so a step hashes at most about a megabyte.

@@ -115,7 +115,7 @@ pub const RANGE_CHUNK_BYTES: usize = 64 * 1024;
 /// Spare capacity of a chunk's buffer, so that a typical last key-value causes no reallocation.
 pub const RANGE_CHUNK_SLACK_BYTES: usize = 4096;
 /// A range read at most this many changes in the past is counted in one step, from the current
-/// count and those changes. An older one is counted key by key. Lower in tests, which make fewer
+/// count and those changes. An older one is counted leaf by leaf. Lower in tests, which make fewer
 /// changes.
 pub const RANGE_COUNT_BACK_MAX: usize = if cfg!(test) { 64 } else { 2048 };
 /// Pages of paginated lists whose remaining count is cached, so that the next page need not

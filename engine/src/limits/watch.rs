@@ -9,9 +9,11 @@ pub const WATCH_RING_BATCHES_MAX: usize = 1024;
 /// not cancel a watcher that is only this far behind. Source: the response buffer of an etcd watch
 /// stream.
 pub const WATCH_RING_UNREAD_MAX: usize = 128;
-/// Maximum keys and versions of a watched range that are scanned to find its first change, so that
+/// Maximum keys and versions of a watched range that are scanned to find its events, so that
 /// catch-up can skip unrelated history.
 pub const WATCH_RANGE_SCAN_KEYS_MAX: usize = 8000;
+/// This many may be scanned however short the history is. Lower in tests, which have few keys.
+pub const WATCH_RANGE_SCAN_KEYS_MIN: usize = if cfg!(test) { 4 } else { 64 };
 /// Maximum byte quota of a watch group's ring buffer. A single batch may exceed it, and so may up
 /// to [`WATCH_RING_UNREAD_MAX`] unread batches.
 pub const WATCH_RING_BYTES_MAX: usize = 512 * 1024;
@@ -35,6 +37,13 @@ pub const WATCH_RANGES_UNSORTED_MIN: usize = 32;
 pub const WATCH_HISTORY_EVENTS_MAX: usize = 1000;
 /// A catch-up step ends at the next revision boundary after scanning this many events.
 pub const WATCH_HISTORY_SCAN_MAX: usize = 2000;
+/// A stream yields to other tasks once reads of history have cost as much as scanning this many
+/// changes.
+pub const WATCH_HISTORY_YIELD_WORK: usize = WATCH_HISTORY_SCAN_MAX / 2;
+/// Beginning a read of history costs as much as scanning this many changes.
+pub const WATCH_HISTORY_PULL_WORK: usize = 32;
+/// Encoding this many bytes of past events costs as much as scanning one change.
+pub const WATCH_HISTORY_WORK_BYTES: usize = 256;
 /// A run of at least this many changes without an event for a watch group is remembered as a *gap*,
 /// and then skipped.
 pub const WATCH_GAP_CHANGES_MIN: usize = if cfg!(test) { 2 } else { 32 };

@@ -21,18 +21,20 @@ use super::revision_log::{Cursor, NO_RECORD, RecordId};
 use super::tree::{Position, Walk};
 use super::view::{EventRef, Values};
 use crate::Revision;
+use crate::limits::CHAIN_INDEX_SPACING;
 
 /// Items prefetched per batch: roughly the number of cache misses a core can have in flight.
 pub(super) const PREFETCH_BATCH: usize = 16;
 
 type RecordBatch = SmallVec<RecordId, PREFETCH_BATCH>;
 
-/// A tree walk that prefetches its keys' newest versions. The batch size doubles from 1 up to
-/// [`PREFETCH_BATCH`], so that a short read prefetches little more than it returns.
+/// A tree walk that prefetches the versions that its keys had at a revision. The batch size doubles
+/// from 1 up to [`PREFETCH_BATCH`], so that a short read prefetches little more than it returns.
 #[derive(Debug)]
 pub(super) struct PrefetchingWalk<'a> {
     mvcc: &'a Mvcc,
     walk: Walk<'a>,
+    at: Revision,
     values: Values,
     /// The current batch: `count` keys are prefetched, and `consumed` of them have been returned.
     keys: [KeyId; PREFETCH_BATCH],
@@ -42,8 +44,13 @@ pub(super) struct PrefetchingWalk<'a> {
 
 impl<'a> PrefetchingWalk<'a> {
     /// Wraps `walk`. `values` selects whether values are prefetched too.
-    pub(super) fn new(mvcc: &'a Mvcc, walk: Walk<'a>, values: Values) -> PrefetchingWalk<'a> {
-        PrefetchingWalk { mvcc, walk, values, keys: [0; PREFETCH_BATCH], count: 0, consumed: 0 }
+    pub(super) fn new(
+        mvcc: &'a Mvcc,
+        walk: Walk<'a>,
+        at: Revision,
+        values: Values,
+    ) -> PrefetchingWalk<'a> {
+        PrefetchingWalk { mvcc, walk, at, values, keys: [0; PREFETCH_BATCH], count: 0, consumed: 0 }
     }
 
     fn refill(&mut self) {
@@ -54,7 +61,8 @@ impl<'a> PrefetchingWalk<'a> {
             self.count += 1;
         }
         if self.count > 1 {
-            self.mvcc.prefetch_newest(&self.keys[..self.count], self.values);
+            let records = prefetch_at(self.mvcc, self.keys[..self.count].iter().copied(), self.at);
+            self.mvcc.log.prefetch(&self.mvcc.keys, &records, self.values);
         }
     }
 }
@@ -72,11 +80,34 @@ impl Iterator for PrefetchingWalk<'_> {
     }
 }
 
+/// Walks the version chains of a batch of keys side by side, towards revision `at`. Returns the
+/// records reached. Long chains are left to the search, which has an index for them.
+pub(super) fn prefetch_at(
+    mvcc: &Mvcc,
+    keys: impl Iterator<Item = KeyId>,
+    at: Revision,
+) -> RecordBatch {
+    let mut records: RecordBatch = keys.map(|id| mvcc.keys.get(id).head).collect();
+    let rounds = if at < mvcc.written { CHAIN_INDEX_SPACING } else { 0 };
+    for _ in 0..rounds {
+        let mut has_moved = false;
+        for id in records.iter_mut().filter(|id| **id != NO_RECORD) {
+            let is_newer = mvcc.log.main(*id) > at;
+            *id = std::hint::select_unpredictable(is_newer, mvcc.log.prev(*id), *id);
+            has_moved |= is_newer;
+        }
+        if !has_moved {
+            break;
+        }
+    }
+    records.retain(|id| *id != NO_RECORD);
+    records
+}
+
 impl Mvcc {
     /// Prefetches the newest version of each key.
     pub(super) fn prefetch_newest(&self, keys: &[KeyId], values: Values) {
-        let newest = keys.iter().map(|id| self.keys.get(*id).head);
-        let newest: RecordBatch = newest.filter(|id| *id != NO_RECORD).collect();
+        let newest = prefetch_at(self, keys.iter().copied(), self.written);
         self.log.prefetch(&self.keys, &newest, values);
     }
 

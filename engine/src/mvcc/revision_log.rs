@@ -17,9 +17,11 @@
 //! - RL1: records, including holes, ascend by (main, sub) through the chunks listed in `order`.
 //! - RL2: neighbours in a chain point to each other, and (main, sub) descends along `prev`.
 //! - RL3: a chunk's `live` equals the number of its records that are not holes.
+//! - RL4: each entry of the index over the chains (`chain.rs`) refers to an existing record.
 
 use super::arena::Arena;
 use super::bases::{Bases, Stored};
+use super::chain::ChainIndex;
 use super::keys::{KeyId, Keys};
 use super::prefetch::PREFETCH_BATCH;
 use super::value::ValueRef;
@@ -170,17 +172,7 @@ pub(super) struct RevisionLog {
     /// The records removed since the last repacking pass.
     new_holes: usize,
     pub(super) bases: Bases,
-}
-
-/// The result of a bounded search along a version chain.
-#[derive(Debug)]
-pub(super) enum ChainSearch<'a> {
-    /// The newest version at or below the revision.
-    Found(Version<'a>),
-    /// The key has no version at or below the revision.
-    NotFound,
-    /// The scan budget ran out. The search can resume at the predecessor of this version.
-    Paused(FullRevision),
+    pub(super) chain_index: ChainIndex,
 }
 
 impl RevisionLog {
@@ -211,6 +203,7 @@ impl RevisionLog {
         if prev == NO_RECORD {
             return 0;
         }
+        self.chain_index.add(entry.key, (entry.main, entry.sub));
         let superseded = self.record_mut(prev);
         superseded.next = id;
         superseded.value.base().map_or(0, |base| self.bases.release_head(base))
@@ -248,6 +241,16 @@ impl RevisionLog {
     pub(super) fn main(&self, id: RecordId) -> Revision {
         let chunk = self.chunks.get(id >> SLOT_BITS);
         Revision(chunk.base + i64::from(chunk.records[slot_of(id)].main))
+    }
+
+    /// Returns only the main and sub revision of a record.
+    pub(super) fn revision(&self, id: RecordId) -> FullRevision {
+        (self.main(id), self.record(id).sub)
+    }
+
+    /// Returns only the predecessor of a record in its chain.
+    pub(super) fn prev(&self, id: RecordId) -> RecordId {
+        self.record(id).prev
     }
 
     /// The size of a put's value, and of the bytes that only this record holds; `None` for a
@@ -321,39 +324,6 @@ impl RevisionLog {
         }
     }
 
-    /// Follows the chain from `id` to the newest version at or below revision `at`.
-    pub(super) fn at(&self, mut id: RecordId, at: Revision) -> Option<Version<'_>> {
-        while id != NO_RECORD {
-            let version = self.get(id);
-            if version.main <= at {
-                return Some(version);
-            }
-            id = version.prev;
-        }
-        None
-    }
-
-    /// Like [`RevisionLog::at`], but each newer version that is skipped costs one of `scan_budget`.
-    pub(super) fn at_bounded(
-        &self,
-        mut id: RecordId,
-        at: Revision,
-        scan_budget: &mut usize,
-    ) -> ChainSearch<'_> {
-        while id != NO_RECORD {
-            let version = self.get(id);
-            if version.main <= at {
-                return ChainSearch::Found(version);
-            }
-            id = version.prev;
-            if *scan_budget == 0 && id != NO_RECORD {
-                return ChainSearch::Paused((version.main, version.sub));
-            }
-            *scan_budget = scan_budget.saturating_sub(1);
-        }
-        ChainSearch::NotFound
-    }
-
     /// Returns the version at (main, sub), if it still exists and belongs to `key`.
     pub(super) fn find(&self, at: FullRevision, key: KeyId) -> Option<Version<'_>> {
         Some(self.get(self.record_at(at)?)).filter(|version| version.key == key)
@@ -362,7 +332,7 @@ impl RevisionLog {
     /// Returns the record at (main, sub), if it still exists.
     pub(super) fn record_at(&self, (main, sub): FullRevision) -> Option<RecordId> {
         let id = self.iter_from(main, sub).next()?;
-        ((self.main(id), self.record(id).sub) == (main, sub)).then_some(id)
+        (self.revision(id) == (main, sub)).then_some(id)
     }
 
     /// Returns the record of a bookmark, if it still exists.
@@ -425,6 +395,7 @@ impl RevisionLog {
     pub(super) fn remove(&mut self, keys: &mut Keys, id: RecordId) {
         let Record { key, prev, next, .. } = *self.record(id);
         assert!(key != NO_KEY, "a record is removed once");
+        self.chain_index.remove(key, self.revision(id));
         let neighbours = Links { prev, next };
         self.link(keys, key, neighbours, neighbours);
         let chunk = self.chunks.get_mut(id >> SLOT_BITS);
@@ -489,9 +460,10 @@ impl RevisionLog {
         self.chunks.drop_last(count.div_ceil(CHUNK_RECORDS))
             || self.extras.drop_last(count)
             || self.bases.drop_some(count)
+            || self.chain_index.drop_some(count)
     }
 
-    /// Checks RL1, RL2, RL3 and the bases.
+    /// Checks RL1 to RL4 and the bases.
     pub(super) fn check(&self, keys: &Keys) {
         let mut last = None;
         let mut records = 0;
@@ -517,6 +489,7 @@ impl RevisionLog {
             records += live as u64;
         }
         assert_eq!(records, self.records);
+        self.chain_index.check(self);
         self.bases.check(
             self.iter_from(Revision(0), 0)
                 .map(|id| (self.stored(id), self.record(id).next == NO_RECORD)),

@@ -11,9 +11,11 @@
 use ringbolt_io::planted::{self, Planted};
 
 use super::Mvcc;
+use super::chain::{self, ChainSearch};
+use super::keys::KeyId;
 use super::prefetch::PrefetchingWalk;
 use super::range::KeyRange;
-use super::revision_log::{ChainSearch, FullRevision, NO_RECORD};
+use super::revision_log::{FullRevision, NO_RECORD};
 use super::view::{Values, VersionRef, live};
 use crate::Revision;
 
@@ -47,6 +49,36 @@ impl ScanCursor {
     pub(super) fn into_range(self) -> KeyRange {
         self.range
     }
+
+    /// Like [`ScanCursor::into_range`], by reference.
+    pub(super) fn range(&self) -> &KeyRange {
+        &self.range
+    }
+
+    /// Searches the chain of key `id`, from where the last step has left it.
+    #[inline]
+    pub(super) fn search(
+        &mut self,
+        mvcc: &Mvcc,
+        id: KeyId,
+        at: Revision,
+        scan_budget: &mut usize,
+    ) -> ChainSearch {
+        let known = self.last_scanned.take().and_then(|revision| mvcc.log.find(revision, id));
+        let from = known.map_or(mvcc.keys.get(id).head, |version| version.prev);
+        chain::search(&mvcc.log, from, at, scan_budget)
+    }
+
+    /// The cursor for a step that begins with key `id`.
+    pub(super) fn resuming_at(
+        self,
+        mvcc: &Mvcc,
+        id: KeyId,
+        last_scanned: Option<FullRevision>,
+    ) -> ScanCursor {
+        let start = mvcc.keys.get(id).bytes.clone();
+        ScanCursor { range: KeyRange { start, end: self.range.end }, last_scanned }
+    }
 }
 
 impl Mvcc {
@@ -58,72 +90,37 @@ impl Mvcc {
     #[must_use]
     pub fn scan_step(
         &self,
-        scan: ScanCursor,
+        mut scan: ScanCursor,
         at: Revision,
         values: Values,
         scan_budget: &mut usize,
         visitor: &mut dyn FnMut(VersionRef<'_>) -> ScanAction,
     ) -> Option<ScanCursor> {
-        let ScanCursor { range, mut last_scanned } = scan;
         *scan_budget = (*scan_budget).max(1);
-        let mut walk = self.tree.walk(&self.keys, &range);
+        let mut walk = self.tree.walk(&self.keys, &scan.range);
         if at >= self.written || (self.open_changes > 0 && planted::is(Planted::PartialDeleteSeen))
         {
             walk = walk.live_only();
         }
-        for id in PrefetchingWalk::new(self, walk, values) {
-            let key = self.keys.get(id);
-            let stop_here = |last_scanned| {
-                let range = KeyRange { start: key.bytes.clone(), end: range.end.clone() };
-                Some(ScanCursor { range, last_scanned })
-            };
+        for id in PrefetchingWalk::new(self, walk, at, values) {
             if *scan_budget == 0 {
-                return stop_here(None);
+                return Some(scan.resuming_at(self, id, None));
             }
             *scan_budget -= 1;
-            let known = last_scanned.take().and_then(|revision| self.log.find(revision, id));
-            let from = known.map_or(key.head, |version| version.prev);
-            match self.log.at_bounded(from, at, scan_budget) {
-                ChainSearch::NotFound => {}
-                ChainSearch::Paused(revision) => return stop_here(Some(revision)),
-                ChainSearch::Found(version) => {
-                    let Some(version) = live(key, &version) else { continue };
-                    match visitor(version) {
+            match scan.search(self, id, at, scan_budget) {
+                ChainSearch::Paused(last) => return Some(scan.resuming_at(self, id, Some(last))),
+                ChainSearch::Ended { found: NO_RECORD, .. } => {}
+                ChainSearch::Ended { found, .. } => {
+                    let version = live(self.keys.get(id), &self.log.get(found));
+                    match version.map_or(ScanAction::Continue, &mut *visitor) {
                         ScanAction::Continue => {}
-                        ScanAction::Pause => return stop_here(None),
+                        ScanAction::Pause => return Some(scan.resuming_at(self, id, None)),
                         ScanAction::Stop => return None,
                     }
                 }
             }
         }
         None
-    }
-
-    /// Returns the first revision at or after `from` that changed a key of `range`, or `i64::MAX`
-    /// if there is none. Subtracts the keys and versions examined from `scan_budget`, and returns
-    /// `None` if the budget runs out.
-    #[must_use]
-    pub fn first_change(
-        &self,
-        range: &KeyRange,
-        from: Revision,
-        scan_budget: &mut usize,
-    ) -> Option<Revision> {
-        let mut first = Revision(i64::MAX);
-        for id in PrefetchingWalk::new(self, self.tree.walk(&self.keys, range), Values::KeysOnly) {
-            *scan_budget = scan_budget.checked_sub(1)?;
-            let mut record = self.keys.get(id).head;
-            while record != NO_RECORD {
-                let version = self.log.get(record);
-                if version.main < from {
-                    break;
-                }
-                *scan_budget = scan_budget.checked_sub(1)?;
-                first = first.min(version.main);
-                record = version.prev;
-            }
-        }
-        Some(first)
     }
 
     /// Runs one step of the search for a key that was live at `at`. Returns whether there is one,

@@ -7,6 +7,7 @@
 //! - MV4: the accounted sizes equal the sums over all keys and records.
 //! - MV5: a put that follows a put has the same create revision and the next version. Any other put
 //!   creates the key, unless compaction has removed its predecessor.
+//! - MV6: a key and its leaf know of the last revision that created or deleted the key.
 
 use std::ops::ControlFlow;
 
@@ -14,7 +15,9 @@ use bytes::Bytes;
 use ringbolt_proto::mvccpb::KeyValue;
 
 use super::boundaries::Boundaries;
+use super::chain::version_at;
 use super::compaction::Compaction;
+use super::count::count_back;
 use super::format::{RECORD_HEADER_BYTES, SHARED_RECORD_BYTES};
 use super::history::{ObsoleteBytes, Size};
 use super::keys::{Key, KeyId, Keys};
@@ -22,6 +25,7 @@ use super::prefetch::PrefetchingWalk;
 use super::range::KeyRange;
 use super::rebase::Rebase;
 use super::revision_log::{Entry, NO_RECORD, RecordId, RevisionLog, Version};
+use super::scan::ScanCursor;
 use super::sharing::Sharing;
 use super::stream::ExportForm;
 use super::tally::Tally;
@@ -247,15 +251,12 @@ impl Mvcc {
         if at >= self.written {
             return now;
         }
-        let mut live = 0;
-        let since = self.changes_since(at) as u64;
-        for (walked, (id, _)) in self.tree.walk(&self.keys, range).enumerate() {
-            if walked as u64 > since || now > since {
-                return self.corrected_count(range, at, now);
-            }
-            live += u64::from(self.live_at(self.keys.get(id), at).is_some());
-        }
-        live
+        let (mut live, mut since) = (0, self.changes_since(at));
+        let is_counted = now <= since as u64
+            && ScanCursor::from(range.clone())
+                .count_step(self, at, &mut since, &mut live)
+                .is_none();
+        if is_counted { live } else { count_back(self, range, at, now) }
     }
 
     /// Returns the first `limit` keys of `range` that were live at revision `at`; 0 means no limit.
@@ -287,7 +288,7 @@ impl Mvcc {
         if at >= self.written {
             walk = walk.live_only();
         }
-        for id in PrefetchingWalk::new(self, walk, Values::KeysOnly) {
+        for id in PrefetchingWalk::new(self, walk, at, Values::KeysOnly) {
             let Some(version) = self.live_at(self.keys.get(id), at) else { continue };
             if visitor(version).is_break() {
                 return;
@@ -319,7 +320,7 @@ impl Mvcc {
         if event.is_creation() || before < compacted {
             return None;
         }
-        let version = self.log.at(self.log.get(event.record).prev, before)?;
+        let version = version_at(&self.log, self.log.prev(event.record), before)?;
         self.live(&version)
     }
 
@@ -344,11 +345,11 @@ impl Mvcc {
         self.log.check(&self.keys);
         let mut keys = 0;
         let (mut size, mut db_size) = (0, 0);
-        self.tree.check(&self.keys, &mut |id, live| {
+        self.tree.check(&self.keys, &mut |id, live, flipped_at| {
             keys += 1;
             db_size += self.db_key_bytes(id);
             size += KEY_BYTES + self.keys.get(id).bytes.len() as u64;
-            size += self.check_chain(id, live);
+            size += self.check_chain(id, live, flipped_at);
         });
         assert_eq!(keys, self.keys.len(), "MV1");
         assert_eq!(size, self.size, "MV4");
@@ -422,6 +423,10 @@ impl Mvcc {
             Kind::Delete => RECORD_BYTES + KEY_BYTES + key.bytes.len() as u64,
         };
         let (revision, id) = (entry.main, entry.key);
+        if before.is_none() || entry.kind == Kind::Delete {
+            self.keys.get_mut(id).flip(revision);
+            self.tree.date_flips(revision);
+        }
         self.db_size += db_record_bytes(entry.kind, value_bytes);
         // The bytes of a live key are already in `db_size`, and stay there.
         let counted = before.is_none().then(|| self.db_key_bytes(id));
@@ -434,7 +439,7 @@ impl Mvcc {
     pub(super) fn add_key(&mut self, key: Bytes) -> KeyId {
         self.size += KEY_BYTES + key.len() as u64;
         self.key_bytes += key.len() as u64;
-        self.keys.insert(Key { bytes: key, head: NO_RECORD })
+        self.keys.insert(Key::new(key))
     }
 
     /// Removes a record, and also its key if no record is left. Returns true if the key was
@@ -471,7 +476,7 @@ impl Mvcc {
     }
 
     fn live_at<'a>(&'a self, key: &'a Key, at: Revision) -> Option<VersionRef<'a>> {
-        let version = self.log.at(key.head, at)?;
+        let version = version_at(&self.log, key.head, at)?;
         live(key, &version)
     }
 
@@ -479,30 +484,8 @@ impl Mvcc {
         live(self.keys.get(version.key), version)
     }
 
-    /// Derives the live count at revision `at` from the current count `now`, by undoing the changes
-    /// since then. Each key is handled once, at its first change after `at`.
-    fn corrected_count(&self, range: &KeyRange, at: Revision, now: u64) -> u64 {
-        let mut count = now;
-        for id in self.log.iter_from(at.next(), 0) {
-            let version = self.log.get(id);
-            let before = match version.prev {
-                NO_RECORD => None,
-                prev => Some(self.log.get(prev)),
-            };
-            let key = self.keys.get(version.key);
-            let first = before.as_ref().is_none_or(|before| before.main <= at);
-            if !first || !range.contains(&key.bytes) {
-                continue;
-            }
-            let was_live = before.is_some_and(|before| before.kind == Kind::Put);
-            let is_live = self.log.get(key.head).kind == Kind::Put;
-            count = count + u64::from(was_live) - u64::from(is_live);
-        }
-        count
-    }
-
-    /// Checks MV2, MV3 and MV5 for one key. Returns the accounted bytes of its records.
-    fn check_chain(&self, key: KeyId, live: bool) -> u64 {
+    /// Checks MV2, MV3, MV5 and MV6 for one key. Returns the accounted bytes of its records.
+    fn check_chain(&self, key: KeyId, live: bool, leaf_flipped_at: Revision) -> u64 {
         let mut size = 0;
         let mut id = self.keys.get(key).head;
         assert!(id != NO_RECORD, "MV1");
@@ -513,6 +496,11 @@ impl Mvcc {
             size += RECORD_BYTES + version.value.len() as u64;
             id = version.prev;
             let older = if id == NO_RECORD { None } else { Some(self.log.get(id)) };
+            if version.version <= 1 && version.main > self.compacted {
+                let before = Revision(version.main.0 - 1);
+                assert!(version.main <= leaf_flipped_at, "MV6 leaf");
+                assert!(self.keys.get(key).may_have_flipped(before, leaf_flipped_at), "MV6 key");
+            }
             // A hurried removal frees compacted versions out of order, which leaves gaps among
             // them.
             let is_compacted = version.main <= self.compacted && self.is_removal_hurried();

@@ -2,8 +2,8 @@
 //!
 //! Each page reports `count`, the number of keys from its first key to the end of the range. Later
 //! pages read at the first page's revision, which soon becomes historical, and counting there means
-//! scanning the whole remainder. The previous page already determined that number, and the contents
-//! of a revision never change, so it is cached.
+//! undoing every creation and deletion in the remainder. The previous page already determined that
+//! number, and the contents of a revision never change, so it is cached.
 //!
 //! ```text
 //! page 1   k00 … k49    count 1000 ─► cache: 950 keys remain, starting with k50

@@ -25,6 +25,9 @@ pub(super) struct Search<'a> {
     quiet_since: (Revision, usize),
     /// The number of changes read so far. Skipping a gap counts as `WATCH_GAP_CHANGES_MIN` changes.
     pub scanned: usize,
+    /// Whether a gap is kept even if few changes were read in it, because the read has found its
+    /// events in a costly search of the index.
+    pub keeps_all: bool,
 }
 
 impl Gaps {
@@ -32,7 +35,7 @@ impl Gaps {
     pub(super) fn search(&mut self, group: &Group, from: Revision) -> Search<'_> {
         let group = (group.idle.len() + group.dirty > 1).then_some(group.serial);
         let ahead = group.and_then(|group| self.first_ending_from(group, from.next()));
-        Search { gaps: self, group, ahead, quiet_since: (from, 0), scanned: 0 }
+        Search { gaps: self, group, ahead, quiet_since: (from, 0), scanned: 0, keeps_all: false }
     }
 
     fn first_ending_from(&self, group: u64, from: Revision) -> Option<Range<Revision>> {
@@ -70,6 +73,12 @@ impl Search<'_> {
         Some(end)
     }
 
+    /// Whether a known gap includes the revision after `revision`.
+    pub(super) fn is_before_gap(&self, revision: Revision) -> bool {
+        let gap = self.group.and_then(|group| self.gaps.first_ending_from(group, revision.next()));
+        gap.is_some_and(|gap| gap.start <= revision.next())
+    }
+
     /// Records the revisions since the last call and before `revision`, which have no event, as a
     /// gap if they are long enough.
     pub(super) fn end_gap(&mut self, revision: Revision) {
@@ -77,7 +86,7 @@ impl Search<'_> {
             std::mem::replace(&mut self.quiet_since, (revision.next(), self.scanned));
         if let Some(group) = self.group
             && start < revision
-            && self.scanned - scanned >= WATCH_GAP_CHANGES_MIN
+            && (self.keeps_all || self.scanned - scanned >= WATCH_GAP_CHANGES_MIN)
         {
             self.gaps.insert(group, start..revision);
         }

@@ -8,10 +8,10 @@ use std::rc::Rc;
 use smallvec::SmallVec;
 
 use super::batch::BatchBuilder;
-use super::history::{Span, sub_revision};
+use super::history::{Span, changes_in, sub_revision};
 use super::{Batch, Spec, WatcherKey};
-use crate::limits::{WATCH_HISTORY_SCAN_MAX, WATCH_RANGE_SCAN_KEYS_MAX};
-use crate::mvcc::{EventRef, Mvcc};
+use crate::limits::{WATCH_HISTORY_SCAN_MAX, WATCH_RANGE_SCAN_KEYS_MAX, WATCH_RANGE_SCAN_KEYS_MIN};
+use crate::mvcc::{EventRef, Mvcc, RangeEvents};
 use crate::types::Revision;
 
 pub(super) struct Group {
@@ -33,8 +33,8 @@ pub(super) struct Group {
     /// The range of sub revisions that holds the group's events, in the last revision with very
     /// many changes that was published or read.
     pub span: Option<Rc<Cell<Span>>>,
-    /// The cost of the last [`Group::first_to_read`] that history reads have not yet amortized. The
-    /// search is not repeated until this reaches zero.
+    /// The cost of the last [`Group::look_up`] that history reads have not yet amortized. The
+    /// lookup is not repeated until this reaches zero.
     pub scan_debt: usize,
 }
 
@@ -158,29 +158,29 @@ impl Group {
         old.held_bytes()
     }
 
-    /// Returns the revision at which a watcher at `next` should start reading history, and the
-    /// number of keys and versions scanned to find it.
+    /// Looks up the group's events in `revisions` in the key index, unless reading the revision log
+    /// is cheaper. Adds the keys and versions examined to `scan_debt`.
     ///
     /// Most ranges are quiet, and a client that reconnects resumes all its watchers at once. Each
-    /// would scan the changes to all keys. Looking up the range's first change in the index avoids
-    /// that, and is abandoned if it costs more than half of the changes that it could skip.
-    pub(super) fn first_to_read(
-        &self,
-        Range { start: next, end: until }: Range<Revision>,
-        mvcc: &Mvcc,
-    ) -> (Revision, usize) {
-        let later = mvcc.changes_since(Revision(until.0 - 1));
-        let changes = mvcc.changes_since(next).saturating_sub(later);
-        // No search is needed if the very next change matches, as for a slow watcher of a busy
-        // range.
-        let is_next = || mvcc.events(next).next().is_some_and(|event| self.spec.matches(&event));
-        if changes <= WATCH_HISTORY_SCAN_MAX || is_next() {
-            return (next, 0);
+    /// would scan the changes to all keys. The lookup avoids that, and is abandoned if it costs
+    /// more than half of the changes that it could skip.
+    pub(super) fn look_up<'a>(
+        &mut self,
+        revisions: Range<Revision>,
+        mvcc: &'a Mvcc,
+    ) -> Option<RangeEvents<'a>> {
+        let from = revisions.start;
+        // A slow watcher of a busy range needs no lookup, and its very next change matches.
+        let is_next = || mvcc.events(from).next().is_some_and(|event| self.spec.matches(&event));
+        if self.scan_debt > 0 || revisions.is_empty() || is_next() {
+            return None;
         }
-        let scan_max = (changes / 2).min(WATCH_RANGE_SCAN_KEYS_MAX);
+        let scan_max = (changes_in(revisions, mvcc) / 2)
+            .clamp(WATCH_RANGE_SCAN_KEYS_MIN, WATCH_RANGE_SCAN_KEYS_MAX);
         let mut left = scan_max;
-        let first = mvcc.first_change(&self.spec.range, next, &mut left);
-        (first.map_or(next, |first| first.min(until)), scan_max - left)
+        let events = RangeEvents::find(mvcc, &self.spec.range, from, &mut left);
+        self.scan_debt = scan_max - left;
+        events
     }
 
     /// The index in the ring of the first batch at or after revision `next`.

@@ -15,9 +15,13 @@ use ringbolt_proto::mvccpb::Event;
 use super::batch::{BatchBuilder, BatchLength};
 use super::encode::Change;
 use super::gaps::Search;
+use super::group::Group;
 use super::{Batch, Spec};
-use crate::limits::{WATCH_HISTORY_EVENTS_MAX, WATCH_HISTORY_SCAN_MAX};
-use crate::mvcc::{Deferred, EventRef, Mvcc};
+use crate::limits::{
+    WATCH_GAP_CHANGES_MIN, WATCH_HISTORY_EVENTS_MAX, WATCH_HISTORY_SCAN_MAX,
+    WATCH_HISTORY_WORK_BYTES,
+};
+use crate::mvcc::{Deferred, EventRef, Mvcc, RangeEvents};
 use crate::types::Revision;
 
 /// The result of reading history for one watcher.
@@ -30,24 +34,77 @@ pub(super) enum PastEvents {
     Streamed(Revision),
 }
 
-/// Reads the events that match `spec` in the revisions `from..until`, with bounded work. Returns
-/// the revision at which the next read must start, and the events found.
+impl PastEvents {
+    /// The cost of encoding the events, in changes scanned.
+    pub(super) fn work(&self) -> usize {
+        match self {
+            PastEvents::Nothing => 0,
+            PastEvents::Encoded(batch) => batch.size() / WATCH_HISTORY_WORK_BYTES,
+            PastEvents::Streamed(_) => WATCH_HISTORY_SCAN_MAX,
+        }
+    }
+}
+
+/// Reads the events of `group` in `revisions`, with bounded work. Returns the revision at which the
+/// next read must start, and the events found.
 pub(super) fn read(
-    spec: &Spec,
+    group: &mut Group,
     mvcc: &Mvcc,
     compacted: Revision,
     search: &mut Search<'_>,
-    Range { start: from, end: until }: Range<Revision>,
+    Range { start, end: until }: Range<Revision>,
     bytes_max: usize,
 ) -> (Revision, PastEvents) {
+    let from = search.skip(start).unwrap_or(start).min(until);
+    // Another watcher's gaps lead from event to event at less cost than a lookup.
+    let is_known = search.is_before_gap(from);
+    let debt = group.scan_debt;
+    let indexed = if is_known { None } else { group.look_up(from..until, mvcc) };
+    let (cost, is_indexed) = (group.scan_debt - debt, indexed.is_some());
+    search.keeps_all =
+        indexed.as_ref().is_some_and(|events| cost > WATCH_GAP_CHANGES_MIN * events.keys_count());
+    let source = Source { mvcc, compacted, revisions: from..until, indexed };
+    let (reached, found) = encode(&group.spec, source, search, bytes_max);
+    let skipped = if is_indexed { changes_in(from..reached, mvcc) } else { 0 };
+    group.scan_debt = group.scan_debt.saturating_sub(skipped.max(search.scanned));
+    search.scanned += cost;
+    (reached, found)
+}
+
+/// About how many changes there are in `revisions`.
+pub(super) fn changes_in(revisions: Range<Revision>, mvcc: &Mvcc) -> usize {
+    let changes_from = |revision: Revision| mvcc.changes_since(Revision(revision.0 - 1));
+    changes_from(revisions.start).saturating_sub(changes_from(revisions.end))
+}
+
+/// The part of history that one read covers.
+struct Source<'a> {
+    mvcc: &'a Mvcc,
+    compacted: Revision,
+    revisions: Range<Revision>,
+    /// The changes to the watched range. Without them, all changes of the revision log are read.
+    indexed: Option<RangeEvents<'a>>,
+}
+
+/// Filters and encodes the changes of `source`. Returns the same as [`read`].
+fn encode(
+    spec: &Spec,
+    source: Source<'_>,
+    search: &mut Search<'_>,
+    bytes_max: usize,
+) -> (Revision, PastEvents) {
+    let Source { mvcc, compacted, revisions: Range { start: from, end: until }, mut indexed } =
+        source;
     let (mut batch, mut last) = (BatchBuilder::default(), from);
     // The batch's length and last revision before the revision `last` was added.
     let mut before = (BatchLength::default(), from);
     let (mut reached, mut revision, mut is_streamed) = (until, from, false);
     let (mut events, mut scanned_in_revision) = (mvcc.events(from), 0);
-    while let Some(event) = events.next().filter(|event| event.main < until) {
+    while let Some(event) = indexed.as_mut().map_or_else(|| events.next(), Iterator::next)
+        && event.main < until
+    {
         if let Some(end) = search.skip(event.main) {
-            events = mvcc.events(end);
+            (events, indexed) = (mvcc.events(end), None);
             continue;
         }
         let is_new_revision = event.main != std::mem::replace(&mut revision, event.main);
@@ -80,7 +137,7 @@ pub(super) fn read(
             is_streamed = before.0.events == 0;
             if is_streamed {
                 // Skip the remainder of the revision, which may have a million more events.
-                events = mvcc.events(last.next());
+                (events, indexed) = (mvcc.events(last.next()), None);
                 continue;
             }
             // Take this revision out of the batch again. The next read will stream it on its own.

@@ -46,8 +46,8 @@ use hashbrown::HashTable;
 use slab::Slab;
 
 use crate::limits::{
-    WATCH_GAP_CHANGES_MIN, WATCH_GROUP_BYTES, WATCH_RING_BATCHES_MAX, WATCH_RING_BYTES_MAX,
-    WATCH_RING_UNREAD_MAX, WATCH_RINGS_BYTES_MAX,
+    WATCH_GROUP_BYTES, WATCH_HISTORY_PULL_WORK, WATCH_HISTORY_YIELD_WORK, WATCH_RING_BATCHES_MAX,
+    WATCH_RING_BYTES_MAX, WATCH_RING_UNREAD_MAX, WATCH_RINGS_BYTES_MAX,
 };
 use crate::mvcc::{End, EventRef, KeyRange, Kind, Mvcc};
 use crate::types::{Revision, SeededHasher};
@@ -169,8 +169,8 @@ pub struct Hub {
     #[cfg(test)]
     rings_bytes_peak: usize,
     events_sent: u64,
-    /// True if a pull has read history since the last [`Hub::take_read_history`].
-    read_history: bool,
+    /// The cost of reading history since [`Hub::take_read_history`] last returned true, in changes.
+    history_work: usize,
 }
 
 impl Hub {
@@ -198,7 +198,7 @@ impl Hub {
             #[cfg(test)]
             rings_bytes_peak: 0,
             events_sent: 0,
-            read_history: false,
+            history_work: 0,
         }
     }
 
@@ -374,16 +374,20 @@ impl Hub {
         (keys.len() > 0 && keys.all(|key| self.is_synced(key))).then_some(self.published)
     }
 
-    /// True if a pull has read history since the last [`Hub::take_read_history`]. That is much
-    /// slower than reading a ring, so the caller should yield to other tasks.
+    /// True if pulls have read so much history that the caller should yield to other tasks.
+    /// Yielding after each small read would cost more than the read, since it takes a socket write.
     #[must_use]
     pub fn has_read_history(&self) -> bool {
-        self.read_history
+        self.history_work >= WATCH_HISTORY_YIELD_WORK
     }
 
     /// Returns and clears [`Hub::has_read_history`]. Called when the caller is about to yield.
     pub fn take_read_history(&mut self) -> bool {
-        std::mem::take(&mut self.read_history)
+        let is_due = self.has_read_history();
+        if is_due {
+            self.history_work = 0;
+        }
+        is_due
     }
 
     /// True if the watcher has received all events up to the published revision (WH3), and its
@@ -559,26 +563,17 @@ impl Hub {
     }
 
     fn pull_history(&mut self, key: WatcherKey, mvcc: &Mvcc, bytes_max: usize) -> Pull {
-        self.read_history = true;
         let watcher = &self.watchers[key.index()];
         let compacted = self.compacted_for(watcher.next, mvcc);
         let group = &mut self.groups[watcher.group()];
         let until = group.ring_from.min(self.published.next());
         let mut search = self.gaps.search(group, watcher.next);
-        let known = search.skip(watcher.next).unwrap_or(watcher.next).min(until);
-        let (from, cost) = match group.scan_debt {
-            0 => group.first_to_read(known..until, mvcc),
-            _ => (known, 0),
-        };
-        if from > known {
-            search.scanned += WATCH_GAP_CHANGES_MIN;
-        }
         let (reached, found) =
-            history::read(&group.spec, mvcc, compacted, &mut search, from..until, bytes_max);
-        group.scan_debt = (group.scan_debt + cost).saturating_sub(search.scanned);
+            history::read(group, mvcc, compacted, &mut search, watcher.next..until, bytes_max);
+        self.history_work += WATCH_HISTORY_PULL_WORK + search.scanned + found.work();
         #[cfg(test)]
         {
-            self.scanned += cost + search.scanned;
+            self.scanned += search.scanned;
         }
         assert!(reached > watcher.next, "the history read made no progress at {}", watcher.next);
         let next = if reached < group.ring_from {

@@ -15,8 +15,8 @@ use ringbolt_proto::mvccpb::Event;
 
 use super::{Batch, DirtyQueue, EventsSize, Hub, Pull, Spec, StreamedEvents, WatcherKey};
 use crate::limits::{
-    WATCH_HISTORY_SCAN_MAX, WATCH_NARROW_WATCHERS_MAX, WATCH_RING_BATCHES_MAX,
-    WATCH_RING_BYTES_MAX, WATCH_RINGS_BYTES_MAX,
+    WATCH_HISTORY_SCAN_MAX, WATCH_NARROW_WATCHERS_MAX, WATCH_RANGE_SCAN_KEYS_MAX,
+    WATCH_RING_BATCHES_MAX, WATCH_RING_BYTES_MAX, WATCH_RINGS_BYTES_MAX,
 };
 use crate::mvcc::{KeyRange, Kind, Mvcc};
 use crate::types::{LeaseId, Revision};
@@ -415,7 +415,9 @@ fn a_revision_of_many_events_is_measured_in_steps() {
     let names: Vec<String> = (0..3 * WATCH_HISTORY_SCAN_MAX).map(|at| format!("k{at}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     put(&mut mvcc, &names, "v");
-    put(&mut mvcc, &["k"], "v");
+    // A range with these keys is too large for a lookup in the index.
+    let many = Vec::from_iter((0..=WATCH_RANGE_SCAN_KEYS_MAX).map(|at| format!("m{at}")));
+    put(&mut mvcc, &Vec::from_iter(many.iter().map(String::as_str).chain(["k"])), "v");
     let mut hub = Hub::new(mvcc.revision(), 0);
     let key = hub.create(&queue, 0, spec("k", "l"), Some(Revision(2)));
     assert_eq!(queue.next_dirty(), Some(key));
@@ -431,7 +433,7 @@ fn a_revision_of_many_events_is_measured_in_steps() {
     assert_eq!(revisions(&mut hub, &mvcc, &queue), [3]);
     // The limit on events scanned per step also applies to a watcher that matches only one of the
     // revision's events, or none.
-    for (range, wanted) in [(spec("k999", "l"), 1), (spec("j", "k1"), 1), (spec("kz", ""), 0)] {
+    for (range, wanted) in [(spec("k999", "n"), 1), (spec("j", "k1"), 1), (spec("kz", ""), 0)] {
         let key = hub.create(&queue, 0, range, Some(Revision(2)));
         assert_eq!(queue.next_dirty(), Some(key));
         match hub.pull(key, &mvcc, 1000) {

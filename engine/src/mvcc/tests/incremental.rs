@@ -61,6 +61,12 @@ fn incremental_scan_matches_full_scan() {
                 _ => KeyRange { start: "a1".into(), end: super::super::End::Single },
             };
             let whole = read_all(&mvcc, &range, at);
+            let (mut scan, mut count) = (Some(ScanCursor::from(range.clone())), 0);
+            while let Some(from) = scan {
+                scan = from.count_step(&mvcc, at, &mut 2, &mut count);
+                mvcc.compact_slice(usize::from(random_below(&mut state, 20) == 0));
+            }
+            assert_eq!(count, whole.len() as u64, "seed {seed}, at {at}");
             let mut seen = Vec::new();
             let mut scan = Some(ScanCursor::from(range));
             let mut scan_steps = 0;

@@ -2,6 +2,7 @@
 
 mod hash_vectors;
 mod incremental;
+mod old_revisions;
 mod random;
 mod rebasing;
 mod sharing;
@@ -24,6 +25,16 @@ fn delete(mvcc: &mut Mvcc, key: &[u8]) -> Revision {
     let mut write = mvcc.begin();
     write.delete(key);
     write.finish()
+}
+
+/// Counts the keys of `range` at revision `at`. Also returns the number of steps.
+fn count_in_steps(mvcc: &Mvcc, range: &KeyRange, at: Revision, budget: usize) -> (u64, usize) {
+    let (mut scan, mut count, mut steps) = (Some(ScanCursor::from(range.clone())), 0, 0);
+    while let Some(from) = scan {
+        scan = from.count_step(mvcc, at, &mut { budget }, &mut count);
+        steps += 1;
+    }
+    (count, steps)
 }
 
 /// The history is what a compaction frees, in the store and in a copy that is loaded from it.

@@ -9,6 +9,7 @@ use proptest::prelude::*;
 use super::super::model::Model;
 use super::super::samples::{noise, variant};
 use super::super::*;
+use super::count_in_steps;
 use crate::mvcc::rebase;
 use crate::{LeaseId, Revision};
 
@@ -239,6 +240,7 @@ fn txn(mvcc: &mut Mvcc, model: &mut Model, changes: Vec<Change>) {
         assert_eq!(write.count(&KeyRange::everything()), now);
         let then = model.state(before).len() as u64;
         assert_eq!(write.mvcc().count(&KeyRange::everything(), before), then);
+        assert_eq!(count_in_steps(write.mvcc(), &KeyRange::everything(), before, 5).0, then);
     }
     assert_eq!(write.finish(), model.finish());
 }
@@ -265,6 +267,7 @@ fn compare(mvcc: &Mvcc, model: &Model, query: &Query) {
     let at = revision_at_fraction(model, query.at).min(model.revision);
     let want = model.range(&query.range, at);
     assert_eq!(mvcc.count(&query.range, at), want.len() as u64, "count at {at}");
+    assert_eq!(count_in_steps(mvcc, &query.range, at, query.limit).0, want.len() as u64);
     let cut = if query.limit == 0 { want.len() } else { want.len().min(query.limit) };
     assert_eq!(mvcc.range(&query.range, at, query.limit, Values::Full), want[..cut]);
     assert_eq!(mvcc.get(&query.key, at).as_ref(), model.state(at).get(query.key.as_slice()));
@@ -273,6 +276,10 @@ fn compare(mvcc: &Mvcc, model: &Model, query: &Query) {
     assert_eq!(mvcc.count(&KeyRange::everything(), model.revision), now);
     compare_pages(mvcc, &query.range, at, &want);
     compare_events(mvcc, model, at.next());
+    let indexed = RangeEvents::find(mvcc, &query.range, at, &mut 1_000_000).expect("few keys");
+    let scanned = mvcc.events(at).filter(|event| query.range.contains(event.key));
+    let revision = |event: EventRef<'_>| (event.main, event.sub);
+    assert_eq!(Vec::from_iter(indexed.map(revision)), Vec::from_iter(scanned.map(revision)));
 }
 
 /// Checks that reading in pages of three keys returns the same keys as one read.

@@ -62,6 +62,9 @@ impl Tree {
                 break;
             }
         }
-        self.adjust_counts(&first.path, change);
+        if change != 0 {
+            self.undated.push(first.leaf);
+            self.adjust_counts(&first.path, change);
+        }
     }
 }

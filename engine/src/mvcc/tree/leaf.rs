@@ -1,7 +1,10 @@
 //! A leaf of the B+tree: up to 128 key ids, and a bitmap of the keys that are live.
 
+use std::ops::Range;
+
 use super::super::keys::{KeyId, Keys};
 use super::abbreviated::{AbbreviatedKeys, common_prefix_len};
+use crate::Revision;
 
 /// The capacity of a leaf, limited by its `u128` bitmap. Small in tests, to exercise splits.
 pub(super) const LEAF_KEYS_MAX: usize = if cfg!(test) { 8 } else { 128 };
@@ -20,6 +23,18 @@ pub(super) struct Leaf {
     abbreviated: AbbreviatedKeys,
     ids: Vec<KeyId>,
     live: u128,
+    /// No key of the leaf was created or deleted after this revision.
+    pub(super) flipped_at: Revision,
+}
+
+/// The keys of one leaf that lie within a range.
+#[derive(Debug)]
+pub(in crate::mvcc) struct LeafPart<'a> {
+    pub(in crate::mvcc) ids: &'a [KeyId],
+    /// Bit `i` is set if the key `ids[i]` is live.
+    pub(in crate::mvcc) live: u128,
+    /// None of the keys was created or deleted after this revision.
+    pub(in crate::mvcc) flipped_at: Revision,
 }
 
 impl Leaf {
@@ -28,6 +43,7 @@ impl Leaf {
             abbreviated: AbbreviatedKeys::with_capacity(LEAF_KEYS_MAX),
             ids: Vec::with_capacity(LEAF_KEYS_MAX),
             live: 0,
+            flipped_at: Revision(0),
         }
     }
 
@@ -57,6 +73,12 @@ impl Leaf {
     pub(super) fn next_live(&self, index: usize) -> usize {
         let ahead = self.live & !low_bits(index);
         ahead.trailing_zeros() as usize
+    }
+
+    /// The keys at `indexes`, which must not be empty.
+    pub(super) fn part(&self, indexes: Range<usize>) -> LeafPart<'_> {
+        let live = (self.live & low_bits(indexes.end)) >> indexes.start;
+        LeafPart { ids: &self.ids[indexes], live, flipped_at: self.flipped_at }
     }
 
     pub(super) fn search(&self, keys: &Keys, key: &[u8]) -> Result<usize, usize> {
@@ -93,6 +115,7 @@ impl Leaf {
         let mut right = Leaf::new();
         right.ids.extend_from_slice(&self.ids[index..]);
         right.live = self.live >> index;
+        right.flipped_at = self.flipped_at;
         right.rebuild(keys);
         self.ids.truncate(index);
         self.live &= low_bits(index);
@@ -107,6 +130,7 @@ impl Leaf {
     /// Appends the keys of the right sibling.
     pub(super) fn merge(&mut self, keys: &Keys, right: &Leaf) {
         self.live |= right.live << self.len();
+        self.flipped_at = self.flipped_at.max(right.flipped_at);
         self.ids.extend_from_slice(&right.ids);
         self.rebuild(keys);
     }

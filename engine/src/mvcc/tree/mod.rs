@@ -23,9 +23,11 @@ use smallvec::SmallVec;
 use super::arena::Arena;
 use super::keys::{KeyId, Keys};
 use super::range::{End, KeyRange};
+use crate::Revision;
 
 pub(super) use delete::KeyIds;
 use inner::{CHILDREN_MAX, CHILDREN_MERGE_THRESHOLD, Inner};
+pub(super) use leaf::LeafPart;
 use leaf::{LEAF_KEYS_MAX, LEAF_KEYS_MERGE_THRESHOLD, LEAF_KEYS_MERGED_MAX, Leaf};
 pub(super) use walk::Walk;
 
@@ -40,6 +42,8 @@ pub(super) struct Tree {
     root: u32,
     /// The number of levels of inner nodes; 0 if the root is a leaf.
     height: usize,
+    /// The leaves whose live bits have changed since [`Tree::date_flips`].
+    undated: Vec<u32>,
 }
 
 /// The result of [`Tree::locate`]: the position of a key, or its insertion point.
@@ -63,7 +67,7 @@ impl Tree {
     pub(super) fn new() -> Tree {
         let mut leaves = Arena::default();
         let root = leaves.insert(Leaf::new());
-        Tree { leaves, inners: Arena::default(), root, height: 0 }
+        Tree { leaves, inners: Arena::default(), root, height: 0, undated: Vec::new() }
     }
 
     /// Returns the id of `key`, if it is in the tree.
@@ -114,6 +118,7 @@ impl Tree {
         let index = found.expect_err("a key is inserted once");
         if self.leaves.get(leaf).len() < LEAF_KEYS_MAX {
             self.leaves.get_mut(leaf).insert(keys, index, id);
+            self.undated.push(leaf);
             self.adjust_counts(&path, 1);
             return;
         }
@@ -130,6 +135,7 @@ impl Tree {
         } else {
             self.leaves.get_mut(right).insert(keys, index - middle, id);
         }
+        self.undated.push(if left_half { leaf } else { right });
         self.propagate_split(path, separator, leaf, right);
     }
 
@@ -137,7 +143,15 @@ impl Tree {
     pub(super) fn set_live(&mut self, position: &Position, live: bool) {
         let index = position.found.expect("the key is in the tree");
         if self.leaves.get_mut(position.leaf).set_live(index, live) {
+            self.undated.push(position.leaf);
             self.adjust_counts(&position.path, if live { 1 } else { -1 });
+        }
+    }
+
+    /// Records `revision` in the leaves where keys were created or deleted since the last call.
+    pub(super) fn date_flips(&mut self, revision: Revision) {
+        for leaf in self.undated.drain(..) {
+            self.leaves.get_mut(leaf).flipped_at = revision;
         }
     }
 
@@ -332,8 +346,10 @@ impl Tree {
         self.leaves.drop_last(count) || self.inners.drop_last(count.div_ceil(CHILDREN_MAX))
     }
 
-    /// Checks TR1, TR3 and TR4. Calls `seen` with each key and its live bit, in key order.
-    pub(super) fn check(&self, keys: &Keys, seen: &mut dyn FnMut(KeyId, bool)) {
+    /// Checks TR1, TR3 and TR4. Calls `seen` with each key, its live bit and the revision of its
+    /// leaf's last flip, in key order.
+    pub(super) fn check(&self, keys: &Keys, seen: &mut dyn FnMut(KeyId, bool, Revision)) {
+        assert!(self.undated.is_empty(), "a live bit has changed without a record");
         let mut nodes = (0, 0);
         let root = Subtree { node: self.root, height: self.height, low: None, high: None };
         self.check_below(keys, root, &mut nodes, seen);
@@ -345,7 +361,7 @@ impl Tree {
         keys: &Keys,
         subtree: Subtree<'_>,
         nodes: &mut (usize, usize),
-        seen: &mut dyn FnMut(KeyId, bool),
+        seen: &mut dyn FnMut(KeyId, bool, Revision),
     ) {
         let Subtree { node, height, low, high } = subtree;
         if height == 0 {
@@ -353,7 +369,8 @@ impl Tree {
             let leaf = self.leaves.get(node);
             leaf.check(keys, low, high);
             assert!(leaf.len() > 0 || self.height == 0, "empty leaf below a parent");
-            (0..leaf.len()).for_each(|index| seen(leaf.id(index), leaf.is_live(index)));
+            (0..leaf.len())
+                .for_each(|index| seen(leaf.id(index), leaf.is_live(index), leaf.flipped_at));
             return;
         }
         nodes.1 += 1;

@@ -2,7 +2,7 @@
 
 use super::super::keys::{KeyId, Keys};
 use super::super::range::{End, KeyRange};
-use super::{Path, Position, Tree};
+use super::{LeafPart, Path, Position, Tree};
 
 /// Iterates over the keys of a range, each with its live bit. The end position is located up front,
 /// so advancing compares no keys.
@@ -48,6 +48,13 @@ impl<'a> Walk<'a> {
         Some((Position { path: self.path, leaf: self.leaf, found: Ok(self.index - 1) }, self.stop))
     }
 
+    /// Returns the next key together with all that follow it in its leaf and in the range.
+    pub(in crate::mvcc) fn next_part(&mut self) -> Option<LeafPart<'a>> {
+        self.next()?;
+        let first = std::mem::replace(&mut self.index, self.stop) - 1;
+        Some(self.tree.leaves.get(self.leaf).part(first..self.stop))
+    }
+
     /// Advances to the first key of the next leaf.
     fn next_leaf(&mut self) {
         let levels = self.path.len();
@@ -79,8 +86,7 @@ impl<'a> Walk<'a> {
     fn set_stop(&mut self) {
         self.stop = self.tree.leaves.get(self.leaf).len();
         let Some((end, index)) = &self.end else { return };
-        let steps = |path: &Path| path.iter().map(|&(_, index)| index).collect::<Steps>();
-        match steps(&self.path).cmp(&steps(end)) {
+        match steps(&self.path).cmp(steps(end)) {
             std::cmp::Ordering::Less => {}
             std::cmp::Ordering::Equal => self.stop = *index,
             std::cmp::Ordering::Greater => self.done = true,
@@ -93,7 +99,9 @@ impl<'a> Walk<'a> {
 }
 
 /// The child indexes of a path. Their lexicographic order is the order of the leaves.
-type Steps = smallvec::SmallVec<usize, 8>;
+fn steps(path: &Path) -> impl Iterator<Item = usize> {
+    path.iter().map(|&(_, index)| index)
+}
 
 impl Iterator for Walk<'_> {
     type Item = (KeyId, bool);

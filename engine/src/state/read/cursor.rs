@@ -5,7 +5,8 @@
 //!   Scanning ────────► Scanning ... ──────────► Draining ... ──────► Done
 //! ```
 //! While scanning, the cursor counts and collects keys. Results in key order are returned by the
-//! step that finds them. Results in any other order are buffered, and drained after the scan.
+//! step that finds them. Results in any other order are buffered, and drained after the scan. Once a
+//! limit is reached, the remaining keys are only counted, which is much cheaper than visiting them.
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
@@ -20,7 +21,7 @@ use crate::error::Reason;
 use crate::limits::{
     APPLY_SLICE_KEYS, RANGE_COUNT_BACK_MAX, RANGE_STEP_BYTES_MAX, RANGE_STEP_KEYS_MAX,
 };
-use crate::mvcc::{Deferred, End, KeyRange, Mvcc, ScanAction, ScanCursor, Values};
+use crate::mvcc::{Deferred, End, KeyRange, Mvcc, ScanAction, ScanCursor};
 use crate::state::{Pin, State};
 use crate::types::Revision;
 
@@ -271,7 +272,7 @@ impl RangeCursor {
     /// Like [`RangeCursor::step`], for a caller that knows that the revision is still readable.
     pub(in crate::state) fn walk(&mut self, mvcc: &Mvcc, budget: Budget) -> Step {
         if let Some(scan) = self.scan.take() {
-            self.scan = self.visit(mvcc, scan, budget);
+            self.scan = self.advance(mvcc, scan, budget);
             if self.scan.is_some() {
                 let can_emit = self.collector.is_in_key_order();
                 return Step::More(if can_emit {
@@ -313,41 +314,44 @@ impl RangeCursor {
 
     /// Continues the scan and returns its remainder. Skipped keys and newer versions count against
     /// the scan budget, so a step at an old revision takes no longer than any other.
-    fn visit(&mut self, mvcc: &Mvcc, scan: ScanCursor, budget: Budget) -> Option<ScanCursor> {
-        let mut seen_keys = 0_usize;
-        let mut seen_bytes = 0_usize;
+    fn advance(&mut self, mvcc: &Mvcc, scan: ScanCursor, budget: Budget) -> Option<ScanCursor> {
         let scan_budget_max = budget.keys.max(RANGE_STEP_KEYS_MAX);
         let mut scan_budget = scan_budget_max;
-        let values = match self.count_only || self.collector.is_full() {
-            true => Values::KeysOnly,
-            false => self.collector.values(),
+        let scan = match self.count_only || self.collector.is_full() {
+            true if self.is_counted => None,
+            true => scan.count_step(mvcc, self.at, &mut scan_budget, &mut self.count),
+            false => self.collect(mvcc, scan, budget, &mut scan_budget),
         };
-        let scan = mvcc.scan_step(scan, self.at, values, &mut scan_budget, &mut |version| {
-            if seen_keys == budget.keys || seen_bytes >= budget.bytes {
+        self.scanned_keys += scan_budget_max - scan_budget;
+        scan
+    }
+
+    /// Passes keys to the collector. Once that is full, the scan goes on only if it has to count.
+    fn collect(
+        &mut self,
+        mvcc: &Mvcc,
+        scan: ScanCursor,
+        budget: Budget,
+        scan_budget: &mut usize,
+    ) -> Option<ScanCursor> {
+        let mut seen_keys = 0_usize;
+        let mut seen_bytes = 0_usize;
+        mvcc.scan_step(scan, self.at, self.collector.values(), scan_budget, &mut |version| {
+            if seen_keys == budget.keys || seen_bytes >= budget.bytes || self.collector.is_full() {
                 return ScanAction::Pause;
             }
             seen_keys += 1;
             if !self.is_counted {
                 self.count += 1;
             }
-            if self.count_only || self.collector.is_full() {
-                return self.action_when_full();
-            }
             if !self.collector.only_measures() {
                 seen_bytes += version.key.len() + version.value.len();
             }
             match self.collector.push(&version) {
-                ControlFlow::Continue(()) => ScanAction::Continue,
-                ControlFlow::Break(()) => self.action_when_full(),
+                ControlFlow::Break(()) if self.is_counted => ScanAction::Stop,
+                _ => ScanAction::Continue,
             }
-        });
-        self.scanned_keys += scan_budget_max - scan_budget;
-        scan
-    }
-
-    /// Once the collector needs no more keys, the scan continues only if it still has to count.
-    fn action_when_full(&self) -> ScanAction {
-        if self.is_counted { ScanAction::Stop } else { ScanAction::Continue }
+        })
     }
 }
 

@@ -377,7 +377,7 @@ fn a_continued_range_does_not_count() {
     }
     let request = parse("get k00007 \\0 limit=10");
     let early = RangeCursor::unary(&store.state, &request, UNTIL).expect("the newest revision");
-    put_elsewhere(&mut store);
+    store.play("del k \\0");
     let pin = || early.pin().expect("unary");
     let counts = RangeCursor::pinned(&store.state, &request, pin()).expect("pinned");
     let continued = RangeCursor::continued(&store.state, &request, pin()).expect("pinned");

@@ -86,6 +86,28 @@ fn equal_watchers_share_the_search_of_history() {
     }
 }
 
+/// Many watchers resume from the beginning, each for a few keys of its own whose events are spread
+/// over history. Each must read only its own keys, and most need not yield to other tasks.
+#[test]
+fn watchers_of_small_ranges_read_only_their_own_events() {
+    let mut mvcc = Mvcc::new();
+    for round in 0..2 * KEYS / 100 {
+        let names = Vec::from_iter((0..100).map(|index| name((100 * round + index) * 7919 % KEYS)));
+        put(&mut mvcc, &Vec::from_iter(names.iter().map(String::as_str)), "v");
+    }
+    let (mut hub, queue, mut yields) = (Hub::new(mvcc.revision(), 0), Rc::default(), 0);
+    for number in 1..=100 {
+        let range = spec(&name(10 * number), &name(10 * number + 10));
+        let wanted = mvcc.events(Revision(1)).filter(|event| range.matches(event));
+        let wanted = Vec::from_iter(wanted.map(|event| event.main.0));
+        hub.create(&queue, 0, range, Some(Revision(1)));
+        assert_eq!((wanted.len(), revisions(&mut hub, &mvcc, &queue)), (20, wanted));
+        yields += usize::from(hub.take_read_history());
+    }
+    assert!(hub.scanned <= 100 * 50, "{} changes and keys", hub.scanned);
+    assert!((1..=10).contains(&yields), "{yields} yields");
+}
+
 /// The few events of a group in a long revision are found once: by publishing, or else by its
 /// watchers together. Each watcher then reads only those.
 #[test]
