@@ -139,8 +139,12 @@ impl<'a> ValueRef<'a> {
     }
 
     /// Orders by bytes, without building either value.
+    #[inline]
     #[must_use]
     pub fn compare(self, other: ValueRef<'_>) -> Ordering {
+        if let (Some(own), Some(other)) = (self.whole(), other.whole()) {
+            return own.cmp(other);
+        }
         let (mut own_pieces, mut other_pieces) = (self.pieces(), other.pieces());
         let (mut own, mut other): (&[u8], &[u8]) = (&[], &[]);
         loop {
