@@ -259,6 +259,13 @@ impl Mvcc {
         if is_counted { live } else { count_back(self, range, at, now) }
     }
 
+    /// The live key that follows `skipped` others from `start` on, in O(log n). `None` if there is
+    /// no such key, or if anything was written after revision `at`.
+    pub(crate) fn nth_live_key(&self, start: &[u8], skipped: u64, at: Revision) -> Option<&Bytes> {
+        let skipped = u32::try_from(skipped).ok().filter(|_| at >= self.written)?;
+        Some(&self.keys.get(self.tree.nth_live(&self.keys, start, skipped)?).bytes)
+    }
+
     /// Returns the first `limit` keys of `range` that were live at revision `at`; 0 means no limit.
     #[must_use]
     pub fn range(

@@ -10,6 +10,7 @@ use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{Compare, RangeRequest, RequestOp, TxnRequest};
 
+use super::read::has_filters;
 use crate::limits::TXN_SCAN_KEY_VALUE_BYTES;
 use crate::mvcc::{KeyRange, Mvcc, ScanAction, Values};
 use crate::types::Revision;
@@ -62,15 +63,9 @@ impl Estimator<'_> {
             return self.historical_range(request);
         }
         let count = self.count(&request.key, &request.range_end);
-        let filters = [
-            request.min_mod_revision,
-            request.max_mod_revision,
-            request.min_create_revision,
-            request.max_create_revision,
-        ];
         let is_in_key_order = request.sort_target == SortTarget::Key as i32
             && request.sort_order != SortOrder::Descend as i32
-            && filters == [0; 4];
+            && !has_filters(request);
         match u64::try_from(request.limit) {
             _ if request.count_only => 1,
             Ok(limit @ 1..) if is_in_key_order => count.min(limit.saturating_add(1)),

@@ -195,6 +195,21 @@ impl Tree {
         self.live_below(self.root, self.height)
     }
 
+    /// The live key that follows `skipped` others from `start` on.
+    pub(super) fn nth_live(&self, keys: &Keys, start: &[u8], skipped: u32) -> Option<KeyId> {
+        let mut rank = self.rank(keys, start).checked_add(skipped)?;
+        let mut node = self.root;
+        for _ in 0..self.height {
+            let inner = self.inners.get(node);
+            let index = (0..inner.len()).find(|index| inner.live_before(index + 1) > rank)?;
+            rank -= inner.live_before(index);
+            node = inner.child(index);
+        }
+        let leaf = self.leaves.get(node);
+        let mut live = (0..leaf.len()).filter(|index| leaf.is_live(*index));
+        live.nth(rank as usize).map(|index| leaf.id(index))
+    }
+
     /// The number of live keys that are smaller than `key`.
     fn rank(&self, keys: &Keys, key: &[u8]) -> u32 {
         let mut rank = 0;

@@ -12,6 +12,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use ringbolt_io::MonoTime;
+use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, ResponseHeader};
 use ringbolt_proto::mvccpb::KeyValue;
 
@@ -166,13 +167,18 @@ impl RangeCursor {
         header: Revision,
         request: &RangeRequest,
     ) -> RangeCursor {
-        let range = KeyRange::from_wire(&request.key, &request.range_end);
+        let mut range = KeyRange::from_wire(&request.key, &request.range_end);
         let since = mvcc.changes_since(at);
         let is_counted = since <= RANGE_COUNT_BACK_MAX;
         let count = if is_counted { mvcc.count(&range, at) } else { 0 };
         let needs_walk = !is_counted || (!request.count_only && count > 0);
         // A request with limit 1 is a probe for the revision or for any key, not a page of a list.
         let is_page = request.limit > 1 && range.end != End::Single;
+        if let Some(needed) = last_keys_needed(request).filter(|needed| *needed < count)
+            && let Some(first) = mvcc.nth_live_key(&range.start, count - needed, at)
+        {
+            range.start = first.clone();
+        }
         RangeCursor {
             at,
             header,
@@ -353,6 +359,27 @@ impl RangeCursor {
             }
         })
     }
+}
+
+/// If only the last keys of a range can change its response, returns how many. That is one more
+/// than the limit, because of the `more` flag.
+fn last_keys_needed(request: &RangeRequest) -> Option<u64> {
+    let is_reversed = request.sort_target == SortTarget::Key as i32
+        && request.sort_order == SortOrder::Descend as i32;
+    let limit = u64::try_from(request.limit).ok().filter(|limit| *limit > 0)?;
+    (is_reversed && !has_filters(request)).then_some(limit + 1)
+}
+
+/// Whether a request has a bound on the create or mod revisions of its keys.
+pub(in crate::state) fn has_filters(request: &RangeRequest) -> bool {
+    let RangeRequest {
+        min_mod_revision,
+        max_mod_revision,
+        min_create_revision,
+        max_create_revision,
+        ..
+    } = *request;
+    [min_mod_revision, max_mod_revision, min_create_revision, max_create_revision] != [0; 4]
 }
 
 /// Fails with [`Reason::Compacted`] if the pin has expired and its revision has been compacted.

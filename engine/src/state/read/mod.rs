@@ -18,6 +18,7 @@ use ringbolt_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnR
 use super::{State, txn as transaction};
 use crate::error::Reason;
 
+pub(super) use cursor::has_filters;
 pub use cursor::{Budget, RangeCursor, Step};
 pub use encoded::EncodedKvs;
 pub use leases::{LeaseIds, lease_leases, lease_time_to_live, lease_with_remaining};

@@ -190,6 +190,23 @@ proptest! {
     }
 }
 
+/// A limited range in descending key order reads only its last keys, whatever is deleted around
+/// them. At an old revision it gives the same response as the model too.
+#[test]
+fn a_descending_range_skips_to_its_last_keys() {
+    let store = store();
+    for (end, limit, revision) in
+        (0..45).flat_map(|end| [(end, 1, 0), (end, 7, 0), (end, 30, 61), (end, 3, 50)])
+    {
+        let request = parse(&format!("get k03 k{end:02} limit={limit}"));
+        let request = RangeRequest { sort_order: 2, revision, ..request };
+        let mut cursor = RangeCursor::unary(&store.state, &request, UNTIL).expect("not compacted");
+        let (response, _) = run(&mut cursor, &store.state, Budget::STEP);
+        assert_eq!(response, model(&store.state, &request));
+        assert!(revision == 50 || cursor.scanned_keys() <= limit + 1, "up to {end}");
+    }
+}
+
 /// Runs an encoding cursor to completion with the given budget per step.
 fn encode(mut cursor: RangeCursor, state: &State, budget: Budget) -> (RangeResponse, EncodedKvs) {
     let (last, _) = run(&mut cursor, state, budget);
