@@ -12,6 +12,7 @@ use rusqlite::Connection;
 use tempfile::TempDir;
 
 use super::endpoint::{Endpoint, TlsFlags};
+use super::report::Report;
 use super::{export, import};
 
 /// The path of an SQLite file, in a directory that is removed on drop.
@@ -201,8 +202,13 @@ proptest! {
     fn a_round_trip_keeps_keys_and_later_events(writes in transactions(), compacted in 0..20i64) {
         let (file, mut before) = (File::new("round-trip"), store(&writes));
         let _may_be_in_the_future = before.mvcc.compact(Revision(compacted));
-        export::write(&before, &file.endpoint()).unwrap();
+        let exported = export::write(&before, &file.endpoint()).unwrap();
         let (after, report) = import::read(&file.endpoint()).unwrap();
+        let rows = |report: &Report| {
+            let table = report.table();
+            table.split_whitespace().skip_while(|word| *word != "rows").nth(1).unwrap().to_owned()
+        };
+        prop_assert_eq!(rows(&exported), rows(&report));
         prop_assert!(!report.notes().contains("do not follow"));
         prop_assert!(after.mvcc.revision() >= before.mvcc.revision());
         let is_renumbered = after.mvcc.compacted() > before.mvcc.revision();

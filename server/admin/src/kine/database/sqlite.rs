@@ -93,13 +93,13 @@ impl Database for Sqlite {
     }
 
     fn begin_write(&mut self) -> Result<(), String> {
-        self.run("PRAGMA synchronous = EXTRA; BEGIN IMMEDIATE")?;
+        // The indexes are sorted in memory, so that no directory for temporary files is needed.
+        self.run("PRAGMA synchronous = EXTRA; PRAGMA temp_store = MEMORY; BEGIN IMMEDIATE")?;
         if self.number(COUNT_KINE_TABLES)? == 0 && self.number(COUNT_USER_TABLES)? > 0 {
             return Err(FOREIGN.into());
         }
         self.run(CREATE_TABLE)?;
-        require_empty(self)?;
-        self.run(&(create_indexes() + CREATE_OWN_INDEX))
+        require_empty(self)
     }
 
     fn insert(&mut self, rows: &mut dyn Iterator<Item = Row>) -> Result<(), String> {
@@ -117,7 +117,8 @@ impl Database for Sqlite {
                 ])
                 .map_err(error)?;
         }
-        Ok(())
+        // Building an index from all rows is much faster than updating it for each row.
+        self.run(&(create_indexes() + CREATE_OWN_INDEX))
     }
 
     fn commit(&mut self, last_id: i64) -> Result<(), String> {
@@ -210,8 +211,9 @@ fn connect(path: &Path, access: Access) -> Result<Connection, String> {
     };
     let uri =
         format!("file:{}?{mode}", percent_encode(path.as_os_str().as_bytes(), NON_ALPHANUMERIC));
-    let connection =
-        Connection::open_with_flags(uri, flags | OpenFlags::SQLITE_OPEN_URI).map_err(error)?;
+    // Only one thread at a time can use a `Connection`, so SQLite need not lock it for each call.
+    let flags = flags | OpenFlags::SQLITE_OPEN_URI | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags(uri, flags).map_err(error)?;
     if access == Access::Read {
         connection
             .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)

@@ -85,7 +85,7 @@ fn read_snapshot(file: &Path) -> Result<(State, Vec<String>), String> {
 /// Writes the rows in one transaction, which it commits once they have been read back.
 pub(super) fn write(state: &State, endpoint: &Endpoint) -> Result<Report, String> {
     let plan = Plan::new(state, endpoint)?;
-    let rows = plan.rows().count() as u64;
+    let rows = plan.rows_count;
     let mut database = database::open(endpoint, Access::Write)?;
     database.begin_write()?;
     let bar = progress::count("writing the rows", Some(rows));

@@ -30,6 +30,10 @@ pub struct Plan<'a> {
     state: &'a State,
     /// The keys as of the start, in the order of their rows. A value is built only for its row.
     base: Vec<(KeyValue, Value)>,
+    /// The last row, if no write has the current revision.
+    gap: Option<Row>,
+    /// The number of rows.
+    pub rows_count: u64,
     /// kine's compacted revision; 0 for none.
     pub start: Revision,
     /// kine's current revision.
@@ -79,7 +83,18 @@ impl<'a> Plan<'a> {
             start = Revision(last_id);
             base.sort_by_key(|(kv, _)| kv.mod_revision);
         }
-        Ok(Plan { state, base, start, last_id, renumbered: last_id.abs_diff(revision.0) })
+        let mut newest = base.last().map_or(Revision::FIRST.0, |(kv, _)| kv.mod_revision);
+        let mut rows_count = 1 + base.len() as u64;
+        for event in mvcc.events(start.next()) {
+            newest = event.main.0;
+            rows_count += 1;
+        }
+        // kine's revision is its highest id. If the store's last write is a delete that gets no
+        // row, add a gap row so that the revision does not fall (KI1).
+        let gap = (newest < last_id).then(|| Row::gap(last_id));
+        rows_count += u64::from(gap.is_some());
+        let renumbered = last_id.abs_diff(revision.0);
+        Ok(Plan { state, base, gap, rows_count, start, last_id, renumbered })
     }
 
     /// The rows, in the order of their ids.
@@ -95,13 +110,8 @@ impl<'a> Plan<'a> {
         let row = |(kv, value): &(KeyValue, Value)| {
             self.put(&KeyValue { value: value.get().to_bytes(), ..kv.clone() })
         };
-        let newest = self.history().last().or_else(|| self.base.last().map(row));
-        // kine's revision is its highest id. If the store's last write is a delete that gets no
-        // row, add a gap row so that the revision does not fall (KI1).
-        let gap =
-            (newest.map_or(own.id, |row| row.id) < self.last_id).then(|| Row::gap(self.last_id));
         let base = self.base.iter().map(row);
-        std::iter::once(own).chain(base).chain(self.history()).chain(gap)
+        std::iter::once(own).chain(base).chain(self.history()).chain(self.gap.clone())
     }
 
     fn history(&self) -> impl Iterator<Item = Row> {
