@@ -46,6 +46,10 @@ mod status;
 mod text;
 mod top;
 
+use std::hash::{BuildHasher, RandomState};
+
+use tokio::runtime::{Builder, Runtime};
+
 /// A restore allocates millions of small values, as the server does.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -58,10 +62,20 @@ fn main() -> std::process::ExitCode {
 ///
 /// # Errors
 /// Its threads cannot be started.
-fn runtime() -> Result<tokio::runtime::Runtime, String> {
-    let built = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+fn runtime() -> Result<Runtime, String> {
+    build_runtime(Builder::new_multi_thread().worker_threads(2))
+}
+
+fn build_runtime(builder: &mut Builder) -> Result<Runtime, String> {
+    let built = builder.enable_all().build();
     built
         .map_err(|error| format!("cannot start threads: {error}; check the limits with: ulimit -a"))
+}
+
+/// A number that differs from those of other processes, because the kernel seeds `RandomState`.
+/// aws-lc would spend more time on seeding its generator than a small backup takes.
+fn random_id() -> u64 {
+    RandomState::new().hash_one(0)
 }
 
 /// A child process shares all open files until it executes its program, and the kine commands

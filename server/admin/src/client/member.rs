@@ -13,8 +13,8 @@ use ringbolt_connect::flags::{
 };
 use ringbolt_connect::url::Url;
 use ringbolt_proto::etcdserverpb::{
-    self, AuthenticateRequest, AuthenticateResponse, MemberListRequest, MemberListResponse,
-    StatusRequest, StatusResponse, WatchRequest, WatchResponse,
+    AuthenticateRequest, AuthenticateResponse, StatusRequest, StatusResponse, WatchRequest,
+    WatchResponse,
 };
 use ringbolt_proto::method::{METHODS, Name};
 use ringbolt_proto::ringboltpb::{
@@ -87,15 +87,6 @@ impl Member {
     /// Why the call failed.
     pub async fn status(&self) -> Result<StatusResponse, CallError> {
         self.unary(Name::Status, StatusRequest {}).await
-    }
-
-    /// The members that this one knows of. That needs no quorum.
-    ///
-    /// # Errors
-    /// Why the call failed.
-    pub async fn members(&self) -> Result<Vec<etcdserverpb::Member>, CallError> {
-        let request = MemberListRequest { linearizable: false };
-        self.unary(Name::MemberList, request).await.map(|list: MemberListResponse| list.members)
     }
 
     /// Calls `Activity/Top`, whose responses come once in each `interval`.

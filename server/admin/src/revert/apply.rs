@@ -22,8 +22,9 @@ use super::kubernetes::{NAMESPACES, Registry, VOLUMES};
 use super::limits::{
     LEVEL_PAUSE, WRITE_ATTEMPTS_MAX, WRITE_BYTES_IN_FLIGHT_MAX, WRITES_IN_FLIGHT_MAX,
 };
-use super::object::{Metadata, is_terminating};
+use super::object::Metadata;
 use super::order::{Order, Step};
+use super::parsed::Parsed;
 use super::plan::Plan;
 use super::spool::Write;
 use super::view::View;
@@ -195,11 +196,12 @@ fn is_controller_update(registry: &Registry, write: &Write, found: &KeyValue) ->
     if found.create_revision > write.guard || registry.resource_of(&found.key) == Some(NAMESPACES) {
         return false;
     }
-    if is_deletion && registry.is_managed(&found.key, Metadata::of(&found.value).as_ref()) {
+    let parsed = Parsed::new(registry, found);
+    if is_deletion && registry.is_managed(&found.key, parsed.metadata()) {
         return true;
     }
-    write.guard_content.is_some_and(|it| Some(it) == registry.content_of(found))
-        && (is_deletion || !is_terminating(&found.value))
+    write.guard_content.is_some_and(|it| Some(it) == parsed.content())
+        && (is_deletion || !parsed.is_terminating())
 }
 
 fn transaction(write: &Write, guard: i64, value: Option<Bytes>) -> TxnRequest {

@@ -10,13 +10,13 @@ use ringbolt_connect::flags::ConnectionOptions;
 use ringbolt_engine::mvcc::{End, KeyRange};
 use ringbolt_proto::etcdserverpb::request_op::Request;
 use ringbolt_proto::etcdserverpb::{
-    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, TxnResponse,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, MemberListRequest, MemberListResponse,
+    RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
 use ringbolt_proto::method::Name;
 use ringbolt_proto::mvccpb::KeyValue;
 use ringbolt_proto::ringboltpb::LogRequest;
-use tokio::runtime::Runtime;
+use tokio::runtime::{Builder, Runtime};
 
 use super::limits::{PAGE_BYTES_MAX, RETRY_PAUSE, RETRY_TIME_MAX};
 use crate::backup::warn;
@@ -33,6 +33,7 @@ pub struct Cluster {
     pub probe_key: Bytes,
     members: Vec<Member>,
     current: Cell<usize>,
+    /// It runs only during calls, so a call after a pause may find its connection closed.
     pub runtime: Runtime,
 }
 
@@ -82,7 +83,8 @@ impl From<Failure> for String {
 impl Cluster {
     /// Asks every endpoint for its cluster, so that no later write can go to another one.
     pub fn connect(options: ConnectionOptions, probe_key: Bytes) -> Result<Cluster, String> {
-        let runtime = crate::runtime()?;
+        // With worker threads, each of a revert's many small calls would switch threads twice.
+        let runtime = crate::build_runtime(&mut Builder::new_current_thread())?;
         let all = runtime.block_on(async { Member::list(options) })?;
         let request = range_request(&KeyRange::single(probe_key.clone()), 0);
         let probes =
@@ -157,7 +159,9 @@ impl Cluster {
 
     /// The ids of the members, if the user may list them. A gRPC proxy lists only itself, as 0.
     pub fn member_ids(&self) -> Option<Vec<u64>> {
-        let members = self.runtime.block_on(self.member().members()).ok()?;
+        let request = MemberListRequest { linearizable: false };
+        let call = self.call(Name::MemberList, request, RESPONSE_BYTES_MAX);
+        let MemberListResponse { members, .. } = self.runtime.block_on(call).ok()?;
         let ids = Vec::from_iter(members.iter().map(|member| member.id).filter(|id| *id != 0));
         (!ids.is_empty()).then_some(ids)
     }

@@ -7,8 +7,8 @@ use ringbolt_server::cli::progress;
 
 use super::cluster::{Failure, unless_denied};
 use super::kubernetes::{NAMESPACES, Registry, is_transient};
-use super::object::{Metadata, is_object};
-use super::policy::Version;
+use super::object::Metadata;
+use super::parsed::Parsed;
 use super::scope::Scope;
 use super::view::View;
 use crate::text::KeySample;
@@ -28,19 +28,15 @@ pub struct Dependents {
 
 impl Dependents {
     /// Notes a write that turns `live` into `wanted`.
-    pub fn add(&mut self, registry: &Registry, wanted: Version<'_>, live: Version<'_>) {
-        let Some((kv, resource)) = live.and_then(|kv| Some((kv, registry.resource_of(&kv.key)?)))
-        else {
-            return;
-        };
-        let Some(Metadata { uid, .. }) = Metadata::of(&kv.value) else {
-            if wanted.is_none() && !is_transient(resource) && is_object(&kv.value, None) {
+    pub fn add(&mut self, registry: &Registry, wanted: Option<&Parsed<'_>>, live: &Parsed<'_>) {
+        let Parsed { kv, resource: Some(resource), .. } = *live else { return };
+        let Some(&Metadata { uid, .. }) = live.metadata() else {
+            if wanted.is_none() && !is_transient(resource) && live.is_object() {
                 self.unreadable.add(&kv.key);
             }
             return;
         };
-        let is_removed =
-            wanted.is_none_or(|it| Metadata::of(&it.value).is_some_and(|it| it.uid != uid));
+        let is_removed = wanted.is_none_or(|it| it.metadata().is_some_and(|it| it.uid != uid));
         let namespace = registry.namespace_of(&kv.key).filter(|_| resource != NAMESPACES);
         self.written.insert(uid, is_removed);
         self.namespaces.extend(is_removed.then(|| namespace.map(<[u8]>::to_vec)));

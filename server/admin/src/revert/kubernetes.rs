@@ -10,9 +10,9 @@
 
 use bytes::Bytes;
 use ringbolt_engine::mvcc::KeyRange;
-use ringbolt_proto::mvccpb::KeyValue;
 
-use super::object::{self, Metadata, Writer, is_same_object, is_terminating};
+use super::object::{self, Metadata};
+use super::parsed::Parsed;
 use super::policy::Version;
 
 /// The resource of the namespaces themselves.
@@ -84,28 +84,14 @@ impl Registry {
         }
     }
 
-    /// The hash of what users write in an object; `None` if the version is no readable object.
-    pub fn content_of(&self, kv: &KeyValue) -> Option<u64> {
-        let resource = self.resource_of(&kv.key)?;
-        Metadata::of(&kv.value).filter(|it| object::is_object(&kv.value, Some(it)))?;
-        object::content(&kv.value, has_status(resource))
-    }
-
-    /// Whether an update changes more than what controllers maintain; `None` if that is unknown.
-    pub fn changes_content(&self, old: &KeyValue, new: &KeyValue) -> Option<bool> {
-        // The content hash ignores the owners and the status, but a user can edit those too. So any
-        // write by kubectl counts.
-        let is_by_hand = || Writer::since(&old.value, &new.value).iter().any(Writer::is_kubectl);
-        Some(self.content_of(old)? != self.content_of(new)? || is_by_hand())
-    }
-
     /// Whether `live` equals `wanted`, apart from what controllers maintain in an object.
     pub fn is_equivalent(&self, wanted: Version<'_>, live: Version<'_>) -> bool {
         let (Some(wanted), Some(live)) = (wanted, live) else { return wanted == live };
         let has_same_content = || {
-            self.changes_content(wanted, live) == Some(false)
-                && is_same_object(&wanted.value, &live.value) == Some(true)
-                && !is_terminating(&live.value)
+            let [wanted, live] = [wanted, live].map(|kv| Parsed::new(self, kv));
+            live.changes_content(&wanted) == Some(false)
+                && live.is_same_object(&wanted) == Some(true)
+                && !live.is_terminating()
         };
         wanted.lease == live.lease && (wanted.value == live.value || has_same_content())
     }
@@ -150,7 +136,7 @@ pub fn built_in_resource(kind: &[u8]) -> Vec<u8> {
 
 /// Whether the objects of this built-in resource consist of metadata, a spec and a status. If a
 /// resource is missing here, an update of its status passes for an edit, and so no edit is missed.
-fn has_status(resource: &[u8]) -> bool {
+pub fn has_status(resource: &[u8]) -> bool {
     matches!(
         resource,
         b"apiregistration.k8s.io/apiservices"

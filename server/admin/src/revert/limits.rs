@@ -14,6 +14,8 @@ pub const PAGE_BYTES: usize = 4 * 1024 * 1024;
 pub const PAGE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// The part of a plan that stays in memory. A larger plan goes to a temporary file.
 pub const SPOOL_MEMORY_BYTES: usize = 16 * 1024 * 1024;
+/// How much of that file a pass over the plan reads at once.
+pub const SPOOL_READ_BYTES: u64 = 16 * 1024;
 /// The disk space that a plan's temporary file must leave free, because a member may use the same
 /// disk.
 pub const SPOOL_FREE_BYTES_MIN: u64 = 256 * 1024 * 1024;

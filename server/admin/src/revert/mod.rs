@@ -12,6 +12,7 @@
 //! | `changes` | `ringbolt-admin changes`, which only searches |
 //! | `scope` | the key ranges that the flags select |
 //! | `kubernetes`, `object` | what the keys and values of kube-apiserver mean |
+//! | `parsed`, `json` | the parts of a value that are needed, each parsed once |
 //! | `namespace` | whether a namespace can come back from a revision |
 //! | `policy`, `plan`, `spool` | what happens to one key, and to all; where the writes wait |
 //! | `risks`, `needs`, `dependents`, `formats`, `rights` | the checks before the first write |
@@ -27,6 +28,7 @@ mod dependents;
 mod find;
 mod formats;
 mod identity;
+mod json;
 mod kubernetes;
 mod limits;
 mod named;
@@ -34,6 +36,7 @@ mod namespace;
 mod needs;
 mod object;
 mod order;
+mod parsed;
 mod plan;
 mod policy;
 mod report;

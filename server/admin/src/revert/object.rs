@@ -3,7 +3,9 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use ringbolt_engine::protobuf::Message;
-use serde_json::{Value, json};
+use serde_json::Value;
+
+use super::json::{self, Keep};
 
 /// The annotations with which a token's Secret names its ServiceAccount.
 const ACCOUNT: [&str; 2] =
@@ -21,6 +23,38 @@ const FIELDS_MAX: u32 = 16;
 const PROTOBUF: &[u8] = b"k8s\0";
 const ENCRYPTED: &[u8] = b"k8s:enc:";
 const COMPRESSED: &[u8] = b"\0k8s";
+/// The parts of a JSON object that a [`Head`] needs.
+const HEAD: Keep = Keep::Members(|name| match name {
+    "apiVersion" => Keep::All,
+    "metadata" => Keep::Members(|name| match name {
+        "annotations" | "deletionTimestamp" | "ownerReferences" | "uid" => Keep::All,
+        "managedFields" => Keep::Members(|name| match name {
+            "manager" | "time" => Keep::All,
+            _ => Keep::Nothing,
+        }),
+        _ => Keep::Nothing,
+    }),
+    _ => Keep::Nothing,
+});
+/// The parts of a JSON object that [`content`] needs.
+const CONTENT: Keep = Keep::Members(|name| match name {
+    "metadata" => Keep::Members(|name| match name {
+        "annotations" | "finalizers" | "labels" => Keep::All,
+        _ => Keep::Nothing,
+    }),
+    "status" => Keep::Nothing,
+    _ => Keep::All,
+});
+
+/// The type and the metadata of an object, as it is encoded.
+pub enum Head<'a> {
+    /// The messages `runtime.Unknown` and `ObjectMeta`.
+    Protobuf {
+        envelope: Message<'a>,
+        metadata: Message<'a>,
+    },
+    Json(Value),
+}
 
 /// What a revert needs to know of an object.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -64,35 +98,77 @@ pub struct Writer {
     pub time_ns: u64,
 }
 
+impl Head<'_> {
+    /// `None` if the value is neither protobuf nor JSON, as when it is encrypted.
+    pub fn of(value: &[u8]) -> Option<Head<'_>> {
+        let Some(envelope) = value.strip_prefix(PROTOBUF) else {
+            return json::parse(value, HEAD).map(Head::Json);
+        };
+        let envelope = Message::parse(envelope).ok()?;
+        Some(Head::Protobuf { envelope, metadata: envelope.message(2).ok()?.message(1).ok()? })
+    }
+
+    /// `None` if it is JSON without metadata, or malformed.
+    pub fn metadata(&self) -> Option<Metadata> {
+        match self {
+            Head::Protobuf { envelope, metadata } => Metadata::of_protobuf(*envelope, *metadata),
+            Head::Json(object) => Metadata::of_json(object),
+        }
+    }
+
+    /// All writers in `managedFields`. The field numbers are those of `ObjectMeta`,
+    /// `ManagedFieldsEntry` and `Time`.
+    pub fn writers(&self) -> Vec<Writer> {
+        let writer = |name: &[u8], seconds: Option<u64>| Writer {
+            name: name.to_vec(),
+            time_ns: seconds.and_then(|it| it.checked_mul(1_000_000_000)).unwrap_or(0),
+        };
+        match self {
+            Head::Protobuf { metadata, .. } => {
+                let entries = metadata.all_bytes(17).flat_map(Message::parse);
+                let seconds = |entry: Message<'_>| Some(entry.message(4).ok()?.number(1));
+                entries.map(|it| writer(it.bytes(1), seconds(it))).collect()
+            }
+            Head::Json(object) => {
+                let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
+                let seconds = |entry: &Value| {
+                    let time: jiff::Timestamp = entry["time"].as_str()?.parse().ok()?;
+                    time.as_second().try_into().ok()
+                };
+                entries.map(|it| writer(text(&it["manager"]), seconds(it))).collect()
+            }
+        }
+    }
+}
+
 impl Metadata {
     /// `None` if the value is neither protobuf nor JSON, as when it is encrypted.
     pub fn of(value: &[u8]) -> Option<Metadata> {
-        match value.strip_prefix(PROTOBUF) {
-            Some(envelope) => Metadata::of_protobuf(envelope).ok(),
-            None => Metadata::of_json(value),
-        }
+        Head::of(value)?.metadata()
+    }
+
+    /// Whether both belong to one object; `None` if a UID is missing.
+    pub fn has_same_uid(&self, other: &Metadata) -> Option<bool> {
+        (![self.uid, other.uid].contains(&hash(b""))).then_some(self.uid == other.uid)
     }
 
     /// Reads the metadata of a protobuf object. The field numbers are those of `runtime.Unknown`,
     /// `ObjectMeta` and `OwnerReference`.
-    fn of_protobuf(envelope: &[u8]) -> Result<Metadata, String> {
-        let envelope = Message::parse(envelope)?;
-        let metadata = envelope.message(2)?.message(1)?;
+    fn of_protobuf(envelope: Message<'_>, metadata: Message<'_>) -> Option<Metadata> {
         let messages = |number| metadata.all_bytes(number).flat_map(Message::parse);
         let owners =
             messages(13).map(|it| Owner::new([4, 3, 1, 5].map(|n| it.bytes(n)), it.number(6) != 0));
         let annotation = |name: &str| messages(12).find(|it| it.bytes(1) == name.as_bytes());
         let account = ACCOUNT.map(|name| annotation(name).map_or(&[][..], |it| it.bytes(2)));
-        Ok(Metadata {
+        Some(Metadata {
             uid: hash(metadata.bytes(5)),
             owners: owners.chain(Owner::account(account)).collect(),
             is_terminating: !metadata.bytes(9).is_empty(),
-            version: envelope.message(1)?.bytes(1).to_vec(),
+            version: envelope.message(1).ok()?.bytes(1).to_vec(),
         })
     }
 
-    fn of_json(value: &[u8]) -> Option<Metadata> {
-        let object: Value = serde_json::from_slice(value).ok()?;
+    fn of_json(object: &Value) -> Option<Metadata> {
         let metadata = object.get("metadata")?;
         let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
         let owners = owners.map(|it| {
@@ -122,46 +198,9 @@ impl Owner {
 }
 
 impl Writer {
-    /// The program that wrote `new`, if exactly one of its `managedFields` records is newer than
-    /// those of `old`. A write that only removes fields, or a second write within a second, leaves
-    /// no such record.
-    pub fn of(old: &[u8], new: &[u8]) -> Option<Writer> {
-        let [writer] = Writer::since(old, new).try_into().ok()?;
-        Some(writer)
-    }
-
-    /// The writers whose records in `new` are newer than all those in `old`, which may be empty.
-    pub fn since(old: &[u8], new: &[u8]) -> Vec<Writer> {
-        let [earlier, mut added] = [old, new].map(|value| Writer::all(value).unwrap_or_default());
-        let latest_ns = earlier.iter().map(|it| it.time_ns).max().unwrap_or(0);
-        added.retain(|it| it.time_ns >= latest_ns && !earlier.contains(it));
-        added
-    }
-
     /// Whether it is one of kubectl's commands.
     pub fn is_kubectl(&self) -> bool {
         self.name.starts_with(b"kubectl")
-    }
-
-    /// All writers in an object's `managedFields`. The field numbers are those of `ObjectMeta`,
-    /// `ManagedFieldsEntry` and `Time`.
-    fn all(value: &[u8]) -> Option<Vec<Writer>> {
-        let writer = |name: &[u8], seconds: Option<u64>| Writer {
-            name: name.to_vec(),
-            time_ns: seconds.and_then(|it| it.checked_mul(1_000_000_000)).unwrap_or(0),
-        };
-        if let Some(envelope) = value.strip_prefix(PROTOBUF) {
-            let metadata = Message::parse(envelope).ok()?.message(2).ok()?.message(1).ok()?;
-            let entries = metadata.all_bytes(17).flat_map(Message::parse);
-            let seconds = |entry: Message<'_>| Some(entry.message(4).ok()?.number(1));
-            return Some(entries.map(|it| writer(it.bytes(1), seconds(it))).collect());
-        }
-        let object: Value = serde_json::from_slice(value).ok()?;
-        let entries = object["metadata"]["managedFields"].as_array().into_iter().flatten();
-        let seconds = |entry: &Value| {
-            entry["time"].as_str()?.parse::<jiff::Timestamp>().ok()?.as_second().try_into().ok()
-        };
-        Some(entries.map(|it| writer(text(&it["manager"]), seconds(it))).collect())
     }
 }
 
@@ -232,20 +271,20 @@ pub fn defined_versions(definition: &[u8]) -> Option<[Vec<Vec<u8>>; 2]> {
 pub fn content(value: &[u8], has_status: bool) -> Option<u64> {
     let is_users =
         |name: &[u8]| !CONTROLLER_ANNOTATIONS.iter().any(|it| name.starts_with(it.as_bytes()));
+    let mut hasher = DefaultHasher::new();
     let Some(envelope) = value.strip_prefix(PROTOBUF) else {
-        let mut object: serde_json::Map<_, _> = serde_json::from_slice(value).ok()?;
-        let (metadata, _status) = (object.remove("metadata")?, object.remove("status"));
+        let Value::Object(mut object) = json::parse(value, CONTENT)? else { return None };
+        let metadata = object.remove("metadata")?;
         let annotations = metadata["annotations"].as_object().into_iter().flatten();
         let annotations = Vec::from_iter(annotations.filter(|(name, _)| is_users(name.as_bytes())));
-        let content = json!([object, metadata["labels"], metadata["finalizers"], annotations]);
-        return Some(hash(content.to_string().as_bytes()));
+        (object, &metadata["labels"], &metadata["finalizers"], annotations).hash(&mut hasher);
+        return Some(hasher.finish());
     };
     let object = Message::parse(envelope).ok()?.message(2).ok()?;
     let metadata = object.message(1).ok()?;
     let annotations = metadata
         .all_bytes(12)
         .filter(|it| Message::parse(it).is_ok_and(|it| is_users(it.bytes(1))));
-    let mut hasher = DefaultHasher::new();
     let [labels, finalizers] = [11, 14].map(|number| Vec::from_iter(metadata.all_bytes(number)));
     [labels, finalizers, annotations.collect()].hash(&mut hasher);
     // If there is a status, it is field 3, so only the spec in field 2 is hashed. A field's type is
@@ -265,8 +304,7 @@ pub fn renewal_ns(lease: &[u8]) -> Option<u64> {
 
 /// Whether two values are versions of one object; `None` if a UID cannot be read.
 pub fn is_same_object(one: &[u8], other: &[u8]) -> Option<bool> {
-    let uid = |value| Metadata::of(value).map(|it| it.uid).filter(|uid| *uid != hash(b""));
-    Some(uid(one)? == uid(other)?)
+    Metadata::of(one)?.has_same_uid(&Metadata::of(other)?)
 }
 
 fn text(value: &Value) -> &[u8] {

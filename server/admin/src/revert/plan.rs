@@ -16,7 +16,8 @@ use super::kubernetes::{CLAIMS, NAMESPACES, Registry};
 use super::limits::{LEASES_CACHED_MAX, ROWS_MAX};
 use super::named::NamedKeys;
 use super::needs::Needs;
-use super::object::{Metadata, is_object, is_same_object, is_terminating};
+use super::object::is_same_object;
+use super::parsed::Parsed;
 use super::policy::{Action, Policy, Version};
 use super::risks::Risks;
 use super::scope::is_excepted_by;
@@ -208,19 +209,17 @@ impl Planner<'_> {
             {
                 self.plan.named.add(&self.plan.registry, action, [wanted, live]);
             }
+            if action.is_write() {
+                self.note_risks(&key, [source, wanted, live], views);
+            }
+            let parsed = [wanted, live].map(|kv| Some(Parsed::new(&self.plan.registry, kv?)));
+            let [wanted, live] = parsed.each_ref().map(Option::as_ref);
             wanted.inspect(|wanted| self.note_wanted(wanted, live, action, views.source.revision));
             if action == Action::KeepChanged && views.before.is_none() {
-                source.zip(live).inspect(|(old, live)| self.note_kept(old, live));
+                wanted.zip(live).inspect(|(old, live)| self.note_kept(old, live));
             }
             if action.is_write() {
-                self.risks.add(&self.plan.registry, wanted, live);
-                if views.before.is_some() {
-                    self.risks.add_undone(&self.plan.registry, source, live);
-                }
-                self.dependents.add(&self.plan.registry, wanted, live);
-                if live.is_some() && self.options.scope.is_neighbour(&key, &self.whole_names) {
-                    self.risks.add_neighbour(&key);
-                }
+                live.inspect(|live| self.dependents.add(&self.plan.registry, wanted, live));
                 self.push(key, wanted, live)?;
             }
         }
@@ -303,42 +302,52 @@ impl Planner<'_> {
             })
     }
 
+    /// Notes the risks of a write that turns `live` into `wanted`.
+    fn note_risks(&mut self, key: &Bytes, versions: [Version<'_>; 3], views: Views<'_>) {
+        let [source, wanted, live] = versions;
+        self.risks.add(&self.plan.registry, wanted, live);
+        if views.before.is_some() {
+            self.risks.add_undone(&self.plan.registry, source, live);
+        }
+        if live.is_some() && self.options.scope.is_neighbour(key, &self.whole_names) {
+            self.risks.add_neighbour(key);
+        }
+    }
+
     /// Updates `wakes_controllers` and `restores_deleted_key` for a key that should exist. Keys
     /// with a lease or a controller do not count.
-    fn note_wanted(&mut self, wanted: &KeyValue, live: Version<'_>, action: Action, revision: i64) {
+    fn note_wanted(
+        &mut self,
+        wanted: &Parsed<'_>,
+        live: Option<&Parsed<'_>>,
+        action: Action,
+        revision: i64,
+    ) {
         let Plan { registry, restores_deleted_key, wakes_controllers, .. } = &mut self.plan;
-        let resource = registry.resource_of(&wanted.key);
-        let metadata = resource.and_then(|_| Metadata::of(&wanted.value));
-        if wanted.lease != 0 || registry.is_managed(&wanted.key, metadata.as_ref()) {
+        if wanted.kv.lease != 0 || registry.is_managed(&wanted.kv.key, wanted.metadata()) {
             return;
         }
-        *wakes_controllers |= self.created_namespaces.is_empty()
-            && resource.is_some()
-            && is_object(&wanted.value, metadata.as_ref());
-        let was_deleted = |kv: &KeyValue| {
-            kv.create_revision > revision || (resource.is_some() && is_terminating(&kv.value))
-        };
+        *wakes_controllers |= self.created_namespaces.is_empty() && wanted.is_object();
+        let was_deleted = |it: &Parsed<'_>| it.kv.create_revision > revision || it.is_terminating();
         *restores_deleted_key = *restores_deleted_key
             || (live.is_none_or(was_deleted)
-                && metadata.is_none_or(|it| !it.is_terminating)
-                && (action.is_write() || registry.is_equivalent(Some(wanted), live)));
+                && !wanted.is_terminating()
+                && (action.is_write()
+                    || registry.is_equivalent(Some(wanted.kv), live.map(|it| it.kv))));
     }
 
     /// For a changed key that the plan leaves alone, notes a warning if the key is being deleted,
     /// may be, or was deleted and created anew.
-    fn note_kept(&mut self, old: &KeyValue, live: &KeyValue) {
-        let (Plan { registry, terminating, recreated, .. }, key) = (&mut self.plan, &live.key);
-        let resource = registry.resource_of(key);
-        let metadata = resource.and_then(|_| Metadata::of(&live.value));
+    fn note_kept(&mut self, old: &Parsed<'_>, live: &Parsed<'_>) {
+        let Plan { registry, terminating, recreated, .. } = &mut self.plan;
+        let (key, resource) = (&live.kv.key, live.resource);
         let holds_data = resource == Some(NAMESPACES) || resource == Some(CLAIMS.as_bytes());
-        let is_same = resource.and_then(|_| is_same_object(&old.value, &live.value));
-        match &metadata {
-            _ if registry.is_managed(key, metadata.as_ref()) => {}
-            Some(it) if it.is_terminating && !is_terminating(&old.value) => terminating.add(key),
-            None if holds_data && is_object(&live.value, None) => self.risks.add_hidden_change(key),
-            _ if !is_same.unwrap_or(old.create_revision == live.create_revision) => {
-                recreated.add(key)
-            }
+        let was_never_deleted = old.kv.create_revision == live.kv.create_revision;
+        match live.metadata() {
+            metadata if registry.is_managed(key, metadata) => {}
+            _ if live.is_terminating() && !old.is_terminating() => terminating.add(key),
+            None if holds_data && live.is_object() => self.risks.add_hidden_change(key),
+            _ if !old.is_same_object(live).unwrap_or(was_never_deleted) => recreated.add(key),
             _ => {}
         }
     }
@@ -364,42 +373,41 @@ impl Planner<'_> {
         Ok(())
     }
 
-    fn push(&mut self, key: Bytes, wanted: Version<'_>, live: Version<'_>) -> Result<(), String> {
+    fn push<'v>(
+        &mut self,
+        key: Bytes,
+        wanted: Option<&Parsed<'v>>,
+        live: Option<&Parsed<'v>>,
+    ) -> Result<(), String> {
         let resource = self.plan.registry.resource_of(&key);
-        let is_terminating = |kv: &KeyValue| is_terminating(&kv.value);
         // To stop a namespace's deletion, delete its key first and create it last. Only while it is
         // missing do both the deletion and the controllers leave its objects alone.
-        if resource == Some(NAMESPACES) && wanted.is_some() && live.is_some_and(is_terminating) {
+        if resource == Some(NAMESPACES)
+            && wanted.is_some()
+            && live.is_some_and(Parsed::is_terminating)
+        {
             self.plan.stops_deletion = true;
             self.push(key.clone(), None, live)?;
             return self.push(key, wanted, None);
         }
-        let metadata = resource.and(wanted.or(live)).and_then(|kv| Metadata::of(&kv.value));
-        let object = resource.zip(wanted).filter(|(_, kv)| is_object(&kv.value, metadata.as_ref()));
-        if let Some((resource, kv)) = object {
-            let values = [&kv.value[..], live.map_or(&[], |it| &it.value)];
-            self.formats.add(
-                resource,
-                &key,
-                values,
-                metadata.as_ref().map_or(&[], |it| &it.version),
-            );
+        let metadata = wanted.or(live).and_then(Parsed::metadata);
+        let object = wanted.filter(|it| it.is_object());
+        if let Some((resource, object)) = resource.zip(object) {
+            let values = [&object.kv.value[..], live.map_or(&[], |it| &it.kv.value)];
+            self.formats.add(resource, &key, values, metadata.map_or(&[], |it| &it.version));
         }
-        let puts_object = object.is_some_and(|(_, kv)| kv.lease == 0);
-        let deletes_object = wanted.is_none()
-            && resource.is_some()
-            && live.is_some_and(|kv| kv.lease == 0 && is_object(&kv.value, metadata.as_ref()));
+        let deleted = live.filter(|_| wanted.is_none());
         let write = Write {
             key,
-            guard: live.map_or(0, |kv| kv.mod_revision),
-            lease: wanted.map_or(0, |kv| kv.lease),
-            value_bytes: wanted.map(|kv| kv.value.len() as u64),
-            metadata,
-            puts_object,
-            deletes_object,
-            guard_content: live.and_then(|kv| self.plan.registry.content_of(kv)),
+            guard: live.map_or(0, |it| it.kv.mod_revision),
+            lease: wanted.map_or(0, |it| it.kv.lease),
+            value_bytes: wanted.map(|it| it.kv.value.len() as u64),
+            metadata: metadata.cloned(),
+            puts_object: object.is_some_and(|it| it.kv.lease == 0),
+            deletes_object: deleted.is_some_and(|it| it.kv.lease == 0 && it.is_object()),
+            guard_content: live.and_then(Parsed::content),
         };
-        self.plan.spool.push(&write, wanted.map_or(&[], |kv| &kv.value))
+        self.plan.spool.push(&write, wanted.map_or(&[], |it| &it.kv.value))
     }
 
     fn has_lease(&mut self, id: i64) -> Result<bool, Failure> {

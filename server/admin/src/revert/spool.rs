@@ -14,7 +14,7 @@ use ringbolt_connect::quantity::size_text;
 use ringbolt_io::error_text;
 use ringbolt_server::cli::temporary;
 
-use super::limits::{SPOOL_FREE_BYTES_MIN, SPOOL_MEMORY_BYTES};
+use super::limits::{SPOOL_FREE_BYTES_MIN, SPOOL_MEMORY_BYTES, SPOOL_READ_BYTES};
 use super::object::Metadata;
 
 /// A put or a deletion, without its value.
@@ -56,6 +56,13 @@ pub struct Spool {
     has_objects: bool,
 }
 
+/// The bytes that a pass over the spool has read last.
+#[derive(Default)]
+struct Window<'a> {
+    offset: u64,
+    bytes: Cow<'a, [u8]>,
+}
+
 /// `$TMPDIR`, or else a directory that is usually on a disk.
 pub fn temporary_directory() -> PathBuf {
     let is_set = std::env::var_os("TMPDIR").is_some_and(|path| !path.is_empty());
@@ -86,10 +93,10 @@ impl Spool {
 
     /// Each write, with the offset of its value. Stop at the first error.
     pub fn writes(&self) -> impl Iterator<Item = Result<(Write, u64), String>> {
-        let mut offset = 0;
+        let (mut offset, mut window) = (0, Window::default());
         let mut next = move || {
-            let size = bytes::Buf::get_u64_le(&mut &*self.read(offset, 8)?);
-            let write = Write::decode(&*self.read(offset + 8, size)?)?;
+            let size = bytes::Buf::get_u64_le(&mut window.read(self, offset, 8)?);
+            let write = Write::decode(window.read(self, offset + 8, size)?)?;
             let value_offset = offset + 8 + size;
             offset = value_offset + write.value_bytes.unwrap_or(0);
             Ok((write, value_offset))
@@ -130,13 +137,28 @@ impl Spool {
     }
 
     fn read(&self, offset: u64, size: u64) -> io::Result<Cow<'_, [u8]>> {
-        let index = |number| usize::try_from(number).map_err(io::Error::other);
         let Some(file) = self.file.as_ref().filter(|_| offset < self.file_bytes) else {
             return Ok(self.tail[index(offset - self.file_bytes)?..][..index(size)?].into());
         };
         let mut bytes = vec![0; index(size)?];
         file.read_exact_at(&mut bytes, offset).map(|()| bytes.into())
     }
+}
+
+impl<'a> Window<'a> {
+    /// Reads ahead in the file, because a system call for each small record would be slow. The
+    /// offsets must ascend.
+    fn read(&mut self, spool: &'a Spool, offset: u64, size: u64) -> io::Result<&[u8]> {
+        if offset + size > self.offset + self.bytes.len() as u64 {
+            let ahead = spool.file_bytes.saturating_sub(offset).min(SPOOL_READ_BYTES);
+            *self = Window { offset, bytes: spool.read(offset, size.max(ahead))? };
+        }
+        Ok(&self.bytes[index(offset - self.offset)?..][..index(size)?])
+    }
+}
+
+fn index(number: u64) -> io::Result<usize> {
+    usize::try_from(number).map_err(io::Error::other)
 }
 
 fn describe(error: &io::Error) -> String {

@@ -15,6 +15,7 @@ use super::limits::SPOOL_MEMORY_BYTES;
 use super::named::NamedKeys;
 use super::object::{Metadata, content, has_signature, is_object};
 use super::order::Order;
+use super::parsed::Parsed;
 use super::plan::{Plan, Views};
 use super::policy::{Action, is_lock};
 use super::risks::Risks;
@@ -218,7 +219,9 @@ fn every_field_of_an_object_without_a_status_is_content_although_it_has_a_genera
         }
     };
     let differs = |resource, [old, new]: [&[u8]; 2]| {
-        Registry::from("r").changes_content(&version(resource, old), &version(resource, new))
+        let [old, new] = [old, new].map(|field| version(resource, field));
+        let [old, new] = [&old, &new].map(|kv| Parsed::new(&Registry::from("r"), kv));
+        new.changes_content(&old)
     };
     assert_eq!(differs("endpointslices", [b"\x22\x01a", b"\x22\x01b"]), Some(true));
     assert_eq!(differs("priorityclasses", [b"\x18\x00", b"\x18\x01"]), Some(true));
@@ -267,8 +270,10 @@ fn a_lock_ends_with_its_lease_id_in_any_notation() {
 #[test]
 fn a_plan_that_outgrows_memory_reads_back_whole() {
     let half = SPOOL_MEMORY_BYTES / 2;
-    let sizes = [Some(half), None, Some(0), Some(half), Some(3), Some(half)];
-    let values = Vec::from_iter(sizes.iter().zip(1..).map(|(size, n)| size.map(|it| vec![n; it])));
+    let large = [Some(half), None, Some(0), Some(half), Some(3), Some(half)];
+    // The small records straddle the ends of the blocks in which the file is read.
+    let sizes = (0..1000).map(Some).chain(large).zip((1..=u8::MAX).cycle());
+    let values = Vec::from_iter(sizes.map(|(size, byte)| size.map(|it| vec![byte; it])));
     let mut spool = Spool::default();
     for value in &values {
         let value_bytes = value.as_ref().map(|value| value.len() as u64);

@@ -36,11 +36,9 @@ pub(super) struct Candidate<'a> {
 impl Sources {
     /// Starts the probes, which run until the runtime ends.
     pub fn start(members: Vec<Member>, poll_interval: Duration) -> Result<Arc<Sources>, String> {
-        let mut reader = [0; 8];
-        aws_lc_rs::rand::fill(&mut reader).map_err(|_| "the system has no random numbers")?;
         let unknown = |member| Err(CallError::Failed(format!("{member}: no response yet")));
         let sources = Arc::new(Sources {
-            reader: u64::from_le_bytes(reader),
+            reader: crate::random_id(),
             answers: watch::Sender::new(members.iter().map(unknown).collect()),
             shipped: watch::Sender::new(None),
             members,

@@ -11,9 +11,10 @@ use ringbolt_proto::mvccpb::KeyValue;
 use super::edits::Edits;
 use super::{Detail, Query};
 use crate::backup::events_after;
-use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, Registry, VOLUMES};
+use crate::revert::kubernetes::{CLAIMS, DEFINITIONS, NAMESPACES, VOLUMES};
 use crate::revert::limits::CHANGES_MAX;
-use crate::revert::object::{Metadata, claim_of, is_object, is_terminating, renewal_ns};
+use crate::revert::object::{Metadata, claim_of, renewal_ns};
+use crate::revert::parsed::Parsed;
 use crate::revert::policy::{Version, is_lock, needs_consent};
 use crate::revert::scope::Scope;
 
@@ -113,31 +114,30 @@ impl<'a> Changes<'a> {
 
     /// Adds an event.
     pub fn add(&mut self, at: Moment, old: Version<'_>, new: Version<'_>) {
-        let Some(kv) = old.or(new) else { return };
-        if self.clock_range.contains(&kv.key) {
-            self.clock.insert(at.revision, new.and_then(|it| renewal_ns(&it.value)));
+        let registry = &self.scope.registry;
+        let parsed = [old, new].map(|kv| Some(Parsed::new(registry, kv?)));
+        let [old, new] = parsed.each_ref().map(Option::as_ref);
+        let Some(version) = old.or(new) else { return };
+        if self.clock_range.contains(&version.kv.key) {
+            self.clock.insert(at.revision, new.and_then(|it| renewal_ns(&it.kv.value)));
         }
-        if let Some(new) = new.filter(|it| self.scope.contains(&it.key)) {
-            self.edits.add(&self.scope.registry, at, old, new);
+        if let Some(new) = new.filter(|it| self.scope.contains(&it.kv.key)) {
+            self.edits.add(registry, at, old, new);
         }
-        let resource = self.scope.registry.resource_of(&kv.key);
-        let metadata = resource.and_then(|_| Metadata::of(&kv.value));
-        let kind = match (old, new, resource.filter(|_| is_object(&kv.value, metadata.as_ref()))) {
-            (None, _, resource) => (resource == Some(NAMESPACES)).then_some(Kind::Edit),
-            _ if metadata.as_ref().is_some_and(|it| it.is_terminating) => Some(Kind::Ending),
-            (_, None, _) => Some(Kind::Deletion),
-            (_, Some(new), resource) => {
-                resource.and_then(|it| update(&self.scope.registry, it, kv, new))
+        let kind = match (old, new) {
+            (None, _) => {
+                (version.resource == Some(NAMESPACES) && version.is_object()).then_some(Kind::Edit)
             }
+            (Some(old), _) if old.is_terminating() => Some(Kind::Ending),
+            (_, None) => Some(Kind::Deletion),
+            (Some(old), Some(new)) => update(old, new),
         };
-        kind.into_iter().for_each(|kind| self.push(at, kind, kv, metadata.as_ref()));
+        kind.into_iter().for_each(|kind| self.push(at, kind, version));
     }
 
     /// Adds a key that was deleted at `at` or later.
     pub fn add_missing(&mut self, at: Moment, kv: &KeyValue) {
-        let metadata =
-            self.scope.registry.resource_of(&kv.key).and_then(|_| Metadata::of(&kv.value));
-        self.push(at, Kind::Missing, kv, metadata.as_ref());
+        self.push(at, Kind::Missing, &Parsed::new(&self.scope.registry, kv));
     }
 
     /// A revision with its approximate time, if the renewal of an apiserver's Lease tells it.
@@ -158,10 +158,11 @@ impl<'a> Changes<'a> {
         list
     }
 
-    fn push(&mut self, at: Moment, kind: Kind, kv: &KeyValue, metadata: Option<&Metadata>) {
+    fn push(&mut self, at: Moment, kind: Kind, version: &Parsed<'_>) {
+        let Parsed { kv, resource, .. } = *version;
         let (key, registry) = (Bytes::copy_from_slice(&kv.key), &self.scope.registry);
-        let (resource, is_selected) = (registry.resource_of(&key), self.scope.contains(&key));
-        let role = match kv.lease != 0 || registry.is_managed(&key, metadata) {
+        let is_selected = self.scope.contains(&key);
+        let role = match kv.lease != 0 || registry.is_managed(&key, version.metadata()) {
             false if is_selected => Role::Primary,
             true if is_selected
                 && matches!(kind, Kind::Deletion | Kind::Missing)
@@ -174,7 +175,7 @@ impl<'a> Changes<'a> {
         };
         // For a Kubernetes object, start from its creation. Its real edits are recorded as separate
         // changes, and updates of its status must not count.
-        let has_edits = resource.is_some() && is_object(&kv.value, metadata);
+        let has_edits = version.is_object();
         let written = if has_edits { kv.create_revision } else { kv.mod_revision };
         let ascends = std::mem::replace(&mut self.last_key, key.clone()) < key;
         if let Some(last) = self.list.last_mut().filter(|_| ascends && !has_edits)
@@ -209,12 +210,13 @@ fn can_return(resource: Option<&[u8]>, KeyValue { value, .. }: &KeyValue) -> boo
 }
 
 /// What the update of an object that is not being deleted means.
-fn update(registry: &Registry, resource: &[u8], old: &KeyValue, new: &KeyValue) -> Option<Kind> {
-    match (registry.changes_content(old, new), str::from_utf8(resource).ok()?) {
-        _ if is_terminating(&new.value) => Some(Kind::Deletion),
+fn update(old: &Parsed<'_>, new: &Parsed<'_>) -> Option<Kind> {
+    let resource = old.resource.filter(|_| old.is_object())?;
+    match (new.changes_content(old), str::from_utf8(resource).ok()?) {
+        _ if new.is_terminating() => Some(Kind::Deletion),
         // Helm updates the record of a release while it deletes the objects. That is no edit, and
         // must not split the burst.
-        _ if new.key.split(|byte| *byte == b'/').any(|it| it.starts_with(b"sh.helm.")) => None,
+        _ if new.kv.key.split(|byte| *byte == b'/').any(|it| it.starts_with(b"sh.helm.")) => None,
         (Some(has_changed), _) => has_changed.then_some(Kind::Edit),
         (None, "namespaces" | CLAIMS | DEFINITIONS) => Some(Kind::Hidden),
         (None, "configmaps" | "rolebindings" | "roles" | "secrets") => Some(Kind::Edit),

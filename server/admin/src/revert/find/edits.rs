@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, HashSet};
 
 use bytes::Bytes;
-use ringbolt_proto::mvccpb::KeyValue;
 
 use super::changes::Moment;
 use super::meaning::{Form, Meaning, Origin, meaning};
 use crate::revert::kubernetes::Registry;
 use crate::revert::limits::{BURST_PAUSE_MAX, EDIT_PAUSE_MAX, EDIT_PAUSE_REVISIONS_MAX, EDITS_MAX};
 use crate::revert::object::Writer;
-use crate::revert::policy::Version;
+use crate::revert::parsed::Parsed;
 
 /// A put, without its values.
 pub struct Edit {
@@ -51,14 +50,20 @@ impl Edits {
     }
 
     /// Adds the put of a selected key.
-    pub fn add(&mut self, registry: &Registry, at: Moment, old: Version<'_>, new: &KeyValue) {
+    pub fn add(
+        &mut self,
+        registry: &Registry,
+        at: Moment,
+        old: Option<&Parsed<'_>>,
+        new: &Parsed<'_>,
+    ) {
         let Some(Meaning { origin, form, writer }) = meaning(registry, old, new) else { return };
         if origin != Origin::User && !self.keeps_all {
             self.hides_routine = true;
             return;
         }
-        let (key, is_creation) = (Bytes::copy_from_slice(&new.key), new.version == 1);
-        let is_leased = new.lease != 0 || old.is_some_and(|old| old.lease != 0);
+        let (key, is_creation) = (Bytes::copy_from_slice(&new.kv.key), new.kv.version == 1);
+        let is_leased = new.kv.lease != 0 || old.is_some_and(|old| old.kv.lease != 0);
         let edit = Edit {
             at,
             key: key.clone(),

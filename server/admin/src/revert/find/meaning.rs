@@ -1,10 +1,9 @@
 //! Tells the puts that a user made from those that a healthy cluster makes all the time.
 
-use ringbolt_proto::mvccpb::KeyValue;
-
 use crate::revert::kubernetes::Registry;
-use crate::revert::object::{Metadata, Writer, is_object};
-use crate::revert::policy::{Version, is_lock};
+use crate::revert::object::Writer;
+use crate::revert::parsed::Parsed;
+use crate::revert::policy::is_lock;
 
 /// The names under which Kubernetes' own programs write.
 const COMPONENTS: [&[u8]; 4] =
@@ -39,33 +38,32 @@ pub struct Meaning {
 }
 
 /// Classifies a put by who made it. `None` if the put is a step in the deletion of an object.
-pub fn meaning(registry: &Registry, old: Version<'_>, new: &KeyValue) -> Option<Meaning> {
+pub fn meaning(registry: &Registry, old: Option<&Parsed<'_>>, new: &Parsed<'_>) -> Option<Meaning> {
     let plain = |origin| Some(Meaning { origin, form: Form::Plain, writer: None });
-    let resource = registry.resource_of(&new.key);
-    let is_unchanged = old.is_some_and(|old| (&old.value, old.lease) == (&new.value, new.lease));
-    match resource {
+    let is_unchanged =
+        old.is_some_and(|old| (&old.kv.value, old.kv.lease) == (&new.kv.value, new.kv.lease));
+    match new.resource {
         // The apiserver records allocated addresses and ports in `ranges`. That is never listed as
         // a user's edit, because putting an old value back would free them.
         Some(b"events" | b"ranges") => return plain(Origin::Controller),
         Some(b"leases" | b"masterleases" | b"peerserverleases") => return plain(Origin::Renewal),
-        _ if is_unchanged || is_lock(new) => return plain(Origin::Renewal),
+        _ if is_unchanged || is_lock(new.kv) => return plain(Origin::Renewal),
         _ => {}
     }
-    let metadata = resource.and_then(|_| Metadata::of(&new.value));
-    if resource.is_none() || !is_object(&new.value, metadata.as_ref()) {
+    if !new.is_object() {
         return plain(Origin::User);
     }
-    if metadata.as_ref().is_some_and(|it| it.is_terminating) {
+    if new.is_terminating() {
         return None;
     }
-    let writer = Writer::of(old.map_or(&[], |old| &old.value), &new.value);
+    let writer = new.writer(old);
     let is_by_controller = match &writer {
-        _ if old.is_some_and(|old| registry.changes_content(old, new) == Some(false)) => true,
+        _ if old.is_some_and(|old| new.changes_content(old) == Some(false)) => true,
         Some(writer) if writer.is_kubectl() => false,
         Some(writer) if COMPONENTS.contains(&&writer.name[..]) => true,
-        _ => registry.is_managed(&new.key, metadata.as_ref()),
+        _ => registry.is_managed(&new.kv.key, new.metadata()),
     };
     let origin = if is_by_controller { Origin::Controller } else { Origin::User };
-    let form = if metadata.is_some() { Form::Object } else { Form::Unreadable };
+    let form = if new.metadata().is_some() { Form::Object } else { Form::Unreadable };
     Some(Meaning { origin, form, writer })
 }

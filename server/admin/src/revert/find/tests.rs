@@ -3,7 +3,8 @@
 use ringbolt_engine::mvcc::Mvcc;
 use serde_json::{Value, json};
 
-use super::{Detail, Found, Query};
+use super::{Changes, Detail, Found, Query};
+use crate::revert::json::PARSES;
 use crate::revert::tests::{options, put};
 use crate::revert::view::View;
 
@@ -313,4 +314,19 @@ fn the_removal_of_a_finalizer_is_an_edit_although_it_leaves_no_record() {
     put_object(&mut mvcc, "roles/n/a", held, &[("kubectl", 1)]);
     put_object(&mut mvcc, "roles/n/a", json!({}), &[("kubectl", 1)]);
     assert_eq!(listed_edits(&search(&mvcc, Detail::Newest))[1], "2 edited roles/n/a");
+}
+
+#[test]
+fn a_search_parses_each_version_once_for_its_metadata_and_once_for_its_content() {
+    let mut mvcc = Mvcc::new();
+    for version in 0..10 {
+        let object = json!({"metadata": {"uid": "u"}, "spec": version});
+        put(&mut mvcc, "/registry/secrets/n/a", &object.to_string());
+    }
+    let options = options("-n n");
+    let mut changes = Changes::new(options.query());
+    PARSES.set(0);
+    changes.add_history(&mvcc, mvcc.compacted(), None);
+    // The creation has one version and needs no content. Each update has two versions.
+    assert_eq!(PARSES.get(), 1 + 9 * 2 * 2);
 }

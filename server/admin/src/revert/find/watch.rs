@@ -14,7 +14,7 @@ use tokio::time::{sleep, timeout};
 
 use super::changes::{Changes, Moment};
 use crate::backup::warn;
-use crate::client::{CallError, Member};
+use crate::client::CallError;
 use crate::revert::cluster::{Cluster, Failure, range_request, unless_denied};
 use crate::revert::limits::{
     RECENT_REVISIONS, WATCH_PROGRESS_INTERVAL, WATCH_SILENCE_MAX, WATCH_SILENCE_MIN, WATCH_TIME_MAX,
@@ -43,7 +43,7 @@ pub fn read(
             }
             watchers.push(watcher(range, oldest.max(skipped) + 1, None));
         }
-        let attempt = attempt(cluster.member(), &watchers, live.revision, changes);
+        let attempt = attempt(cluster, &watchers, live.revision, changes);
         let time_max = if can_skip_puts { WATCH_TIME_MAX / 4 } else { WATCH_TIME_MAX };
         let left = time_max.saturating_sub(start.elapsed());
         let result = cluster.runtime.block_on(async { timeout(left, attempt).await });
@@ -115,7 +115,8 @@ fn watcher(
 }
 
 fn requests(watchers: Vec<WatchCreateRequest>) -> BoxStream<'static, WatchRequest> {
-    let progress = stream::repeat(()).then(|()| sleep(WATCH_PROGRESS_INTERVAL));
+    let repeats = stream::repeat(()).then(|()| sleep(WATCH_PROGRESS_INTERVAL));
+    let progress = stream::iter([()]).chain(repeats);
     let progress = progress.map(|()| RequestUnion::ProgressRequest(WatchProgressRequest {}));
     let all = stream::iter(watchers).map(RequestUnion::CreateRequest).chain(progress);
     all.map(|it| WatchRequest { request_union: Some(it) }).boxed()
@@ -123,12 +124,12 @@ fn requests(watchers: Vec<WatchCreateRequest>) -> BoxStream<'static, WatchReques
 
 /// Reads up to the revision `last`, or returns the compacted revision that prevents it.
 async fn attempt(
-    member: &Member,
+    cluster: &Cluster,
     watchers: &[WatchCreateRequest],
     last: i64,
     changes: &mut Changes<'_>,
 ) -> Result<Option<i64>, CallError> {
-    let bar = progress::count("reading the history", None);
+    let (member, bar) = (cluster.member(), progress::count("reading the history", None));
     let (mut response, mut rest) = member.watch(|| requests(watchers.to_vec())).await?;
     let (mut heard, mut is_confirmed) = (Instant::now(), false);
     loop {
@@ -139,6 +140,10 @@ async fn attempt(
         }
         let is_progress = !response.created && response.events.is_empty();
         is_confirmed |= is_progress && response.header.is_some_and(|it| it.revision >= last);
+        // Only Ringbolt has a history id, and its progress response never overtakes an event.
+        if is_confirmed && cluster.history_id.is_some() {
+            break;
+        }
         for event in &response.events {
             let Some(kv) = event.kv.as_ref().filter(|kv| kv.mod_revision <= last) else { break };
             let at = Moment { revision: kv.mod_revision, time_ns: None };

@@ -227,14 +227,7 @@ impl Upload {
 
 /// A new name in the folder of uploads: the time, and a random number against other writers.
 fn upload_name() -> String {
-    let mut random = [0; 8];
-    aws_lc_rs::rand::fill(&mut random).expect("the kernel has random numbers");
-    format!(
-        "{}/{}_{:016x}",
-        super::name::UPLOADS,
-        format_time(now_ns()),
-        u64::from_le_bytes(random)
-    )
+    format!("{}/{}_{:016x}", super::name::UPLOADS, format_time(now_ns()), crate::random_id())
 }
 
 /// When the upload of this name began. `None` if [`upload_name`] did not make the name.
