@@ -30,7 +30,8 @@ impl Walk {
     ) -> bool {
         let rest = KeyRange { start: self.key.clone(), end: End::Unbounded };
         let mut left = REBASE_WALK_RECORDS;
-        let keys = PrefetchingWalk::new(mvcc, mvcc.tree.walk(&mvcc.keys, &rest), Values::KeysOnly);
+        let keys = mvcc.tree.walk(&mvcc.keys, &rest);
+        let keys = PrefetchingWalk::new(mvcc, keys, mvcc.written, Values::KeysOnly);
         for (place, id) in keys.enumerate() {
             let key = mvcc.keys.get(id);
             let mut record = key.head;
