@@ -9,6 +9,7 @@ use ringbolt_proto::etcdserverpb::RangeRequest;
 use ringbolt_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use ringbolt_proto::mvccpb::KeyValue;
 
+use super::abbreviation::{Abbreviation, Abbreviator};
 use super::cursor::Budget;
 use super::encoded::EncodedKvs;
 use crate::mvcc::{Deferred, Value, ValueRef, Values, VersionRef};
@@ -45,7 +46,7 @@ enum Buffer {
     InKeyOrder(Vec<KeyValue>),
     Encoded(EncodedKvs),
     /// The key-values are boxed, because each insertion moves several entries of a node.
-    Sorted(BTreeMap<(SortKey, usize), Box<Unbuilt>>),
+    Sorted(BTreeMap<(SortKey, usize), Box<Unbuilt>>, Abbreviator),
 }
 
 /// A key-value, and its value if that is a patch, which is built only as it is emitted.
@@ -56,8 +57,8 @@ type Unbuilt = (KeyValue, Option<Box<Value>>);
 enum SortKey {
     Ascending(i64),
     Descending(Reverse<i64>),
-    AscendingBytes(Value),
-    DescendingBytes(Reverse<Value>),
+    AscendingBytes((Abbreviation, Value)),
+    DescendingBytes(Reverse<(Abbreviation, Value)>),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +110,7 @@ impl Collector {
         let needs_values = !request.keys_only || target == SortTarget::Value;
         let buffer = match order {
             Order::Key => Buffer::InKeyOrder(Vec::new()),
-            Order::By { .. } => Buffer::Sorted(BTreeMap::new()),
+            Order::By { .. } => Buffer::Sorted(BTreeMap::new(), Abbreviator::default()),
         };
         let limit = match usize::try_from(request.limit) {
             Ok(0) | Err(_) => usize::MAX,
@@ -150,7 +151,7 @@ impl Collector {
     pub(super) fn encoding(&mut self) -> &mut EncodedKvs {
         match &mut self.buffer {
             Buffer::Encoded(encoded) => encoded,
-            Buffer::InKeyOrder(_) | Buffer::Sorted(_) => {
+            Buffer::InKeyOrder(_) | Buffer::Sorted(..) => {
                 unreachable!("the collector is not encoding")
             }
         }
@@ -160,7 +161,7 @@ impl Collector {
     pub(super) fn into_encoded(self) -> EncodedKvs {
         match self.buffer {
             Buffer::Encoded(encoded) => encoded,
-            Buffer::InKeyOrder(_) | Buffer::Sorted(_) => {
+            Buffer::InKeyOrder(_) | Buffer::Sorted(..) => {
                 unreachable!("the collector is not encoding")
             }
         }
@@ -233,8 +234,8 @@ impl Collector {
                 encoded.set_next_key(version);
                 self.next = Some(version.key.clone());
             }
-            Buffer::Sorted(sorted) => {
-                let rank = sort_key(self.order, version);
+            Buffer::Sorted(sorted, abbreviator) => {
+                let rank = sort_key(self.order, version, abbreviator);
                 let (mut kv, mut patched) = (version.to_kv(Values::KeysOnly), None);
                 match version.value.whole() {
                     _ if self.keys_only => {}
@@ -265,7 +266,7 @@ impl Collector {
             Buffer::InKeyOrder(kvs) if kvs.len() <= count_max => std::mem::take(kvs),
             Buffer::InKeyOrder(kvs) => kvs.drain(..count_max).collect(),
             Buffer::Encoded(_) => Vec::new(),
-            Buffer::Sorted(sorted) => {
+            Buffer::Sorted(sorted, _) => {
                 while sorted.len() > self.limit - self.emitted {
                     sorted.pop_last();
                 }
@@ -293,7 +294,7 @@ impl Collector {
         match &self.buffer {
             Buffer::InKeyOrder(kvs) => kvs.is_empty(),
             Buffer::Encoded(_) => true,
-            Buffer::Sorted(sorted) => sorted.is_empty(),
+            Buffer::Sorted(sorted, _) => sorted.is_empty(),
         }
     }
 }
@@ -305,7 +306,7 @@ fn set_value(deferred: &mut Option<Deferred>, kv: &mut KeyValue, value: ValueRef
     }
 }
 
-fn sort_key(order: Order, version: &VersionRef<'_>) -> SortKey {
+fn sort_key(order: Order, version: &VersionRef<'_>, abbreviator: &mut Abbreviator) -> SortKey {
     let (target, descending) = match order {
         Order::Key => (SortTarget::Key, false),
         Order::By { target, descending } => (target, descending),
@@ -316,10 +317,11 @@ fn sort_key(order: Order, version: &VersionRef<'_>) -> SortKey {
         SortTarget::Mod => version.mod_.0,
         SortTarget::Key | SortTarget::Value => {
             let bytes = if target == SortTarget::Key { version.key.into() } else { version.value };
+            let string = (abbreviator.abbreviate(bytes), bytes.to_value());
             return if descending {
-                SortKey::DescendingBytes(Reverse(bytes.to_value()))
+                SortKey::DescendingBytes(Reverse(string))
             } else {
-                SortKey::AscendingBytes(bytes.to_value())
+                SortKey::AscendingBytes(string)
             };
         }
     };

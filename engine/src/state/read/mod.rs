@@ -5,6 +5,7 @@
 //! revision. A compaction either waits for the read (a unary `Range` pins its revision) or makes it
 //! fail (`RangeStream`).
 
+mod abbreviation;
 mod collect;
 mod cursor;
 mod encoded;
