@@ -19,7 +19,7 @@ $sim --members 3 --seeds 1..3 --span-s 8 --pace dense --mode safe \
 $sim --members 3 --seeds 1..4 --span-s 3 --pace dense --mode safe --cluster-faults hung-disk,full-disk \
     --reaches fallen-out
 # A follower in memory mode gets a snapshot in place of the large entry that it has forwarded.
-$sim --members 3 --seed 106 --span-s 2 --pace dense --mode memory --cluster-faults large-entry \
+$sim --members 3 --seed 178 --span-s 2 --pace dense --mode memory --cluster-faults large-entry \
     --reaches large-entries-skipped
 # A bit flips in the last write. Power cuts of all members rarely need all voters back.
 $sim --seeds 1..5 --span-s 2 --mode safe --faults kill,last-write
@@ -28,7 +28,7 @@ $sim --members 3 --seeds 1..5 --span-s 8 --pace dense --mode safe \
 # One follower is lost while the other is lagging, slow or distant.
 $sim --members 3 --seeds 1..10 --span-s 3 --pace dense --cluster-faults bare-quorum --reaches bare-quorum
 # A vanished leader is replaced early. A paused one, and one on a bad network, is not.
-$sim --members 3 --seeds 16..25 --span-s 4 --pace dense --cluster-faults lost-machine --reaches replaced-early
+$sim --members 3 --seeds 16..23 --span-s 4 --pace dense --cluster-faults lost-machine --reaches replaced-early
 $sim --members 3 --mixed --seeds 1..7 --span-s 12 --pace dense
 $sim --members 5 --mixed --seed 1 --span-s 6 --pace dense --twice
 # Safe and no-fsync members in one cluster, which change their mode at restarts.

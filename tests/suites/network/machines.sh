@@ -82,6 +82,9 @@ fail_leader() { # fail_leader killed|vanished|paused: sets GAP_MS, and then rest
     GAP_MS=$((end - begin))
     [ "$1" = killed ] || kill -KILL "${PIDS[LEADER]}"
     await_exit "$LEADER" 137
+    # Its kernel still retransmits what the process has sent. If that arrived soon, the others would
+    # take the fault for a drop-out, and back off.
+    [ "$1" != vanished ] || sleep 3
     plug "$LEADER"
     restart "$LEADER"
 }
