@@ -102,8 +102,8 @@ pub(super) struct Hasher {
     /// The revision of the empty record of etcdutl's `--bump-revision` ([`Mvcc::bump`]), until that
     /// record is hashed.
     bump: Option<Revision>,
-    /// Input that is not hashed yet. A CRC is several times faster over one block than over the many
-    /// short fields and pieces in it.
+    /// Input that is not hashed yet. A CRC is several times faster over one block than over the
+    /// many short fields and pieces in it.
     block: Vec<u8>,
 }
 
