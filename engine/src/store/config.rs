@@ -68,7 +68,8 @@ pub struct ClusterConfig {
     /// machine has stopped answering, before the election timeout.
     pub detects_lost_machines: bool,
     /// Whether other hosts can reach the peer port. A new sole voter then waits a moment before it
-    /// serves, in case a cluster there counts it as one of its members.
+    /// serves, in case a cluster there counts it as one of its members. For the same reason, new
+    /// voters wait for an election timeout before their first election.
     pub is_reachable: bool,
     /// The URLs at which the peer port is bound.
     pub listen_peer_urls: Vec<String>,

@@ -195,12 +195,17 @@ fn leases_with_many_keys_are_revoked_in_small_batches() {
     Harness::new(10).run(|io| async move {
         let replica = Replica::open(io.clone(), config(Mode::Safe)).await.expect("it opens");
         for id in 1..=12 {
-            replica.propose(grant(id, 5)).await.expect("granted");
+            replica.propose(grant(id, 60)).await.expect("granted");
             for key in 0..KEYS {
                 let put = put_with_lease(&format!("{id}/{key}"), id);
                 replica.propose(put).await.expect("written");
             }
         }
+        // The writes have taken time, so give all leases the same deadline.
+        for id in 1..=12 {
+            assert_eq!(replica.lease_renew(LeaseId(id)).await, Ok(60));
+        }
+        io.sleep(Duration::from_secs(59)).await;
         let mut most = 0;
         while !replica.state().leases.is_empty() {
             io.sleep(Duration::from_micros(10)).await;
