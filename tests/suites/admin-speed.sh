@@ -80,7 +80,7 @@ time_server() { # two reverts give each server the same keys and versions
     discard_server
 }
 
-if has_needs age-keygen; then age-keygen -o "$WORK/key" 2>/dev/null; else not_checked "encryption; $MISSING"; fi
+if has_needs age; then age-keygen -o "$WORK/key" 2>/dev/null; else not_checked "encryption; $MISSING"; fi
 # shellcheck disable=SC2059 # the rows have the same format
 printf "$ROW" shape server job seconds "tool CPU" "server CPU"
 for shape in "${SHAPES[@]}"; do
