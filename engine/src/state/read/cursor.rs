@@ -5,8 +5,8 @@
 //!   Scanning ────────► Scanning ... ──────────► Draining ... ──────► Done
 //! ```
 //! While scanning, the cursor counts and collects keys. Results in key order are returned by the
-//! step that finds them. Results in any other order are buffered, and drained after the scan. Once a
-//! limit is reached, the remaining keys are only counted, which is much cheaper than a visit.
+//! step that finds them. Results in any other order are buffered, and drained after the scan. Once
+//! a limit is reached, the remaining keys are only counted, which is much cheaper than a visit.
 
 use std::ops::ControlFlow;
 use std::rc::Rc;
