@@ -14,7 +14,7 @@ use ringbolt_io::{Io, TaskHandle};
 
 use super::capacity::space_alarm::SpaceAlarm;
 use super::checkpointer::Checkpointer;
-use super::cluster::{Cluster, begin_first_election, is_blank, raft_membership, warn_if_even};
+use super::cluster::{Cluster, is_blank, raft_membership, warn_if_even};
 use super::compactor::Compactor;
 use super::disk::monitor::DiskMonitor;
 use super::history::histories::Histories;
@@ -395,7 +395,13 @@ impl Replica {
         self.refuse_downgrade()?;
         let mut has_begun_election = false;
         while self.lifecycle.is_open() {
-            has_begun_election = has_begun_election || begin_first_election(self);
+            if !has_begun_election {
+                let mut others = Vec::from_iter(self.members().voters().map(|voter| voter.id));
+                others.retain(|id| *id != self.identity.member_id);
+                let (own, now) = (self.core.borrow().node.own_report(), self.io.now());
+                has_begun_election =
+                    self.cluster.begin_first_election(&self.config, own, &others, now);
+            }
             if self.has_leader()
                 && !self.view.get().is_recovering
                 && self.read_index().await.is_ok()

@@ -191,6 +191,29 @@ impl Cluster {
         );
     }
 
+    /// Begins the first election at once if the `other_voters` are all linked, and no voter has
+    /// ever had a leader. Returns whether it has. If other hosts can reach this member, the
+    /// election timeout stays in force, so that a cluster there that counts it as a member has time
+    /// to dial it.
+    pub(super) fn begin_first_election(
+        &self,
+        config: &ReplicaConfig,
+        own: Report,
+        other_voters: &[MemberId],
+        now: MonoTime,
+    ) -> bool {
+        let is_new = |report: Report| report.term <= 1 && !report.is_recovering;
+        let is_ready = |id: &MemberId| {
+            self.network.has_link(*id) && self.peer_status(*id, |it| it.report).is_some_and(is_new)
+        };
+        let is_due =
+            !config.cluster.is_reachable && is_new(own) && other_voters.iter().all(is_ready);
+        if is_due {
+            self.failover.begin(now, config.election_timeout());
+        }
+        is_due
+    }
+
     /// Tells the failure detector which leader to watch. A member watches its leader only if it
     /// could take part in a quick election.
     fn update_detector(&self, config: &ReplicaConfig, view: View, core: &Core) {
@@ -310,25 +333,4 @@ impl Replica {
             self.cluster.network.spawn(name, task(replica));
         }
     }
-}
-
-/// Begins the first election at once if all voters are linked, and none has ever had a leader.
-/// Returns whether it has. If other hosts can reach this member, the election timeout stays in
-/// force, so that a cluster there that counts it as a member has time to dial it.
-pub(super) fn begin_first_election(replica: &Replica) -> bool {
-    let Replica { cluster, config, identity, .. } = replica;
-    let is_new = |report: Report| report.term <= 1 && !report.is_recovering;
-    let is_ready = |id| match id == identity.member_id {
-        true => is_new(replica.core.borrow().node.own_report()),
-        false => {
-            cluster.network.has_link(id)
-                && cluster.peer_status(id, |it| it.report).is_some_and(is_new)
-        }
-    };
-    let is_due =
-        !config.cluster.is_reachable && replica.members().voters().all(|voter| is_ready(voter.id));
-    if is_due {
-        cluster.failover.begin(replica.io.now(), config.election_timeout());
-    }
-    is_due
 }
