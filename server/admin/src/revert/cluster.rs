@@ -28,6 +28,8 @@ pub struct Cluster {
     /// The random id of the cluster's history. etcd has none, and Ringbolt tells it only to a user
     /// with the role root.
     pub history_id: Option<u64>,
+    /// Whether every member has told that id, so that none is etcd or a gRPC proxy.
+    pub is_all_ringbolt: bool,
     /// A key that the user may read. Reading it tells the current revision, or whether a revision
     /// is compacted.
     pub probe_key: Bytes,
@@ -100,8 +102,10 @@ impl Cluster {
         }
         let id = id.ok_or_else(|| Failure(errors.join(" | ")))?;
         errors.iter().for_each(|error| warn(&format!("an endpoint is left out: {error}")));
-        let history_id = runtime.block_on(common_history(&members))?;
-        Ok(Cluster { id, history_id, probe_key, members, current: Cell::new(0), runtime })
+        let told = runtime.block_on(history_ids(&members));
+        let (history_id, is_all_ringbolt) = (common_history(&told)?, told.len() == members.len());
+        let current = Cell::new(0);
+        Ok(Cluster { id, history_id, is_all_ringbolt, probe_key, members, current, runtime })
     }
 
     /// The member that has answered last.
@@ -200,17 +204,21 @@ impl Cluster {
     }
 }
 
-/// The history id of those members that tell it. Two clusters that were started with the same flags
-/// differ only in that id.
-async fn common_history(members: &[Member]) -> Result<Option<u64>, String> {
+/// The members that tell a history id, each with that id.
+async fn history_ids(members: &[Member]) -> Vec<(&Member, u64)> {
     let request = LogRequest { retain_only: true, ..LogRequest::default() };
     let answers = join_all(members.iter().map(|member| member.log(request))).await;
-    let mut known = members.iter().zip(answers).filter_map(|(member, answer)| {
+    let told = members.iter().zip(answers).filter_map(|(member, answer)| {
         let id = answer.ok()?.0.source?.history_id;
         (id != 0).then_some((member, id))
     });
-    let Some((first, id)) = known.next() else { return Ok(None) };
-    match known.find(|(_, its)| *its != id) {
+    told.collect()
+}
+
+/// The id that all have told. Two clusters that were started with the same flags differ only in it.
+fn common_history(told: &[(&Member, u64)]) -> Result<Option<u64>, String> {
+    let Some(&(first, id)) = told.first() else { return Ok(None) };
+    match told.iter().find(|(_, its)| *its != id) {
         Some((other, _)) => Err(two_clusters(first, other)),
         None => Ok(Some(id)),
     }

@@ -140,8 +140,8 @@ async fn attempt(
         }
         let is_progress = !response.created && response.events.is_empty();
         is_confirmed |= is_progress && response.header.is_some_and(|it| it.revision >= last);
-        // Only Ringbolt has a history id, and its progress response never overtakes an event.
-        if is_confirmed && cluster.history_id.is_some() {
+        // Ringbolt's progress response never overtakes an event.
+        if is_confirmed && cluster.is_all_ringbolt {
             break;
         }
         for event in &response.events {
