@@ -115,7 +115,7 @@ const MEASURES: &[Measure] = &[
         ringbolt_flags: RELAYED,
         ..feature("feature, relayed get of 1.4 MB", features::large_get)
     },
-    Measure { ringbolt_flags: RELAYED, ..feature("feature, relayed stream", features::stream) },
+    Measure { ringbolt_flags: RELAYED, ..feature("feature, relayed burst", features::burst) },
     on_request("feature, restore", features::restore)
         .with_targets(&[(features::RESTORE_RATE, OursMin(200.0))]),
     on_request("device bytes, safe", device::measure).with_targets(&[

@@ -4,14 +4,12 @@ use std::io;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use prost::Message;
 use ringbolt_bench::{
     Connection, Figure, Product, VALUE_BYTES, create_request, current_revision, float,
-    header_block, json, method, prefix_end, put, random,
+    header_block, json, method, prefix_end, put, random, watch_response,
 };
 use ringbolt_proto::etcdserverpb::{
-    RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest, WatchResponse,
+    RangeRequest, RangeResponse, WatchCreateRequest, WatchResponse,
 };
 
 use super::{CPU, DURATION, Subject, megabytes};
@@ -27,6 +25,7 @@ const PREFIX: &str = "/feature";
 /// Close to the default of `--max-request-bytes`.
 const LARGE_VALUE_BYTES: usize = 1_400_000;
 const JSON_BYTES: usize = 1000;
+const BURST_WATCHERS: u64 = 1000;
 const RARE_WATCHERS: u64 = 500;
 const KEYS_PER_RARE_WATCHER: u64 = 10;
 
@@ -44,7 +43,8 @@ pub fn oldest_version(subject: &mut Subject) -> io::Result<Vec<Figure>> {
 /// Counts all keys at a revision after which each was written again, as a list's later pages do.
 pub fn old_count(subject: &mut Subject) -> io::Result<Vec<Figure>> {
     let revision = fill_twice(subject)?;
-    let request = RangeRequest { revision, count_only: true, ..all_keys() };
+    let (key, range_end) = (PREFIX.into(), prefix_end(PREFIX.as_bytes()));
+    let request = RangeRequest { key, range_end, revision, count_only: true, ..Default::default() };
     repeat(subject, |connection| {
         let response: RangeResponse = connection.request(method::RANGE, &request)?;
         expect("keys", response.count.cast_unsigned(), keys(subject))
@@ -56,30 +56,23 @@ pub fn rare_watchers(subject: &mut Subject) -> io::Result<Vec<Figure>> {
     fill_twice(subject)?;
     let watchers = RARE_WATCHERS.min(keys(subject) / KEYS_PER_RARE_WATCHER);
     let bound = |watcher| numbered_key(PREFIX, watcher * KEYS_PER_RARE_WATCHER).into();
-    repeat(subject, |_| {
-        // Closing the connection ends the watchers.
-        let mut connection = Connection::open(&subject.server().tcp())?;
-        let stream = connection.open_stream(&header_block(method::WATCH));
-        for watcher in 0..watchers {
-            let (key, range_end) = (bound(watcher), bound(watcher + 1));
-            let watch =
-                WatchCreateRequest { key, range_end, start_revision: 1, ..Default::default() };
-            connection.send_message(stream, &create_request(watch));
-        }
-        let events = 2 * watchers * KEYS_PER_RARE_WATCHER;
-        receive(&mut connection, events, |response: WatchResponse| response.events.len())
-    })
+    let watches = (0..watchers).map(|it| WatchCreateRequest {
+        key: bound(it),
+        range_end: bound(it + 1),
+        start_revision: 1,
+        ..WatchCreateRequest::default()
+    });
+    let events = 2 * watchers * KEYS_PER_RARE_WATCHER;
+    repeat_watches(subject, watches, events, |response| response.events.len())
 }
 
-/// Streams all keys.
-pub fn stream(subject: &mut Subject) -> io::Result<Vec<Figure>> {
-    fill(subject.server(), PREFIX, keys(subject))?;
-    repeat(subject, |connection| {
-        connection.call(&header_block(method::RANGE_STREAM), &all_keys().encode_to_vec());
-        receive(connection, keys(subject), |response: RangeStreamResponse| {
-            response.range_response.map_or(0, |range| range.kvs.len())
-        })
-    })
+/// Creates many watchers at once on one stream, which is a burst of small messages each way.
+pub fn burst(subject: &mut Subject) -> io::Result<Vec<Figure>> {
+    let watches = (0..BURST_WATCHERS).map(|it| WatchCreateRequest {
+        key: numbered_key(PREFIX, it).into(),
+        ..WatchCreateRequest::default()
+    });
+    repeat_watches(subject, watches, BURST_WATCHERS, |response| usize::from(response.created))
 }
 
 /// Hashes a store of JSON values.
@@ -142,11 +135,6 @@ fn keys(subject: &Subject) -> u64 {
     u64::from(subject.options.keys.div_ceil(10))
 }
 
-fn all_keys() -> RangeRequest {
-    let range_end = prefix_end(PREFIX.as_bytes());
-    RangeRequest { key: PREFIX.into(), range_end, ..RangeRequest::default() }
-}
-
 /// Writes every key twice, and returns the revision between the two passes.
 fn fill_twice(subject: &Subject) -> io::Result<i64> {
     fill(subject.server(), PREFIX, keys(subject))?;
@@ -194,23 +182,31 @@ fn measure(
     Ok(vec![TIME.of(per_call(begin.elapsed())), CPU.of(per_call(stopwatch.read()?.all))])
 }
 
-/// Receives the messages of the connection's streams until they have had `total` items.
-fn receive<R: Message + Default>(
-    connection: &mut Connection,
+/// Measures how long `watches` take on a new stream, until their responses have had `total` items.
+fn repeat_watches(
+    subject: &Subject,
+    watches: impl Iterator<Item = WatchCreateRequest>,
     total: u64,
-    items_of: impl Fn(R) -> usize,
-) -> io::Result<()> {
-    connection.stream_responses();
-    let (mut items, mut responses) = (0, Vec::new());
-    while items < total {
-        connection.flush()?;
-        connection.receive(&mut responses)?;
-        for response in responses.drain(..) {
-            response.error.map_or(Ok(()), |status| Err(io::Error::other(status)))?;
-            items += items_of(R::decode(Bytes::from(response.message))?) as u64;
+    items_of: fn(WatchResponse) -> usize,
+) -> io::Result<Vec<Figure>> {
+    let requests = Vec::from_iter(watches.map(create_request));
+    repeat(subject, |_| {
+        // Closing this connection ends the watchers.
+        let mut connection = Connection::open(&subject.server().tcp())?;
+        connection.stream_responses();
+        let stream = connection.open_stream(&header_block(method::WATCH));
+        requests.iter().for_each(|request| connection.send_message(stream, request));
+        let (mut items, mut responses) = (0, Vec::new());
+        while items < total {
+            connection.flush()?;
+            connection.receive(&mut responses)?;
+            for response in responses.drain(..) {
+                let result = response.error.map_or(Ok(response.message.into()), Err);
+                items += items_of(watch_response(result).map_err(io::Error::other)?) as u64;
+            }
         }
-    }
-    expect("items", items, total)
+        expect("items", items, total)
+    })
 }
 
 /// A wrong answer must not count as a fast one.
