@@ -7,6 +7,7 @@
 
 use std::path::Path;
 
+use ringbolt_io::bulk::Throttle;
 use ringbolt_io::planted::{self, Planted};
 use ringbolt_io::{Io, error_text};
 
@@ -160,6 +161,8 @@ pub(crate) async fn write(
 ) -> std::io::Result<Written> {
     let header = header_of(identity, state);
     let mut writer = Writer::create(io, directory, header, reserve).await?;
+    // No client writes to this state yet, so no WAL needs the disk.
+    writer.set_throttle(Throttle::Off);
     let (mvcc, mut bytes) = (&state.mvcc, 0);
     let mut cursor = ExportCursor::new(mvcc, ExportForm::Patched);
     let filled = async {
