@@ -174,6 +174,9 @@ impl Hasher {
             self.digest = Digest { crc: value.extend_checksum(crc), bytes: bytes + value.len() };
             return;
         }
+        if value.len() <= HASH_COPIED_BYTES_MAX {
+            return value.append_to(&mut self.block);
+        }
         for piece in value.pieces() {
             if piece.len() > HASH_COPIED_BYTES_MAX {
                 self.digest = self.take_digest().with(piece);

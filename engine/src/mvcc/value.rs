@@ -85,12 +85,9 @@ impl<'a> ValueRef<'a> {
     /// Appends the value to `out`.
     #[inline]
     pub fn append_to(self, out: &mut Vec<u8>) {
-        match self.whole() {
-            Some(whole) => out.extend_from_slice(whole),
-            None => {
-                out.reserve(self.len());
-                self.pieces().for_each(|piece| out.extend_from_slice(piece));
-            }
+        match self.patch {
+            None => out.extend_from_slice(self.bytes),
+            Some(patch) => Patch::trusted(patch).append_to(self.bytes, out),
         }
     }
 
@@ -102,6 +99,9 @@ impl<'a> ValueRef<'a> {
             let within = |offset: usize| offset.saturating_sub(start).min(piece.len());
             out.extend_from_slice(&piece[within(part.start)..within(part.end)]);
             start += piece.len();
+            if start >= part.end {
+                break;
+            }
         }
     }
 
@@ -180,7 +180,7 @@ impl<'a> ValueRef<'a> {
 
     fn build(self) -> Vec<u8> {
         let mut built = Vec::with_capacity(self.len());
-        self.pieces().for_each(|piece| built.extend_from_slice(piece));
+        self.append_to(&mut built);
         built
     }
 }

@@ -22,6 +22,7 @@ use crate::limits::PATCHED_VALUE_BYTES_MAX;
 
 const CHECKSUM_BYTES: usize = 4;
 const VARINT_BYTES_MAX: usize = 4;
+const SHORT_PIECE_BYTES: usize = 64;
 const TRUNCATED: &str = "a truncated patch";
 
 /// A patch that is valid for its base.
@@ -101,13 +102,24 @@ impl<'a> Patch<'a> {
         Pieces { base, steps: self.header().1, pending: &[] }
     }
 
+    /// Appends the value to `out`.
+    pub fn append_to(self, base: &[u8], out: &mut Vec<u8>) {
+        let (value_bytes, mut steps) = self.header();
+        out.reserve(value_bytes);
+        while let (rest, Some(Step { literal, copy })) = (steps, take_step(&mut steps)) {
+            let literal_start = literal.as_ptr().addr() - rest.as_ptr().addr();
+            append_start(&rest[literal_start..], literal.len(), out);
+            append_start(&base[copy.start..], copy.len(), out);
+        }
+    }
+
     /// Builds the value, and checks it against the checksum.
     ///
     /// # Errors
     /// `base` is not the one that the patch was made for.
     pub fn build_checked(self, base: &[u8]) -> Result<Vec<u8>, &'static str> {
         let mut value = Vec::with_capacity(self.value_bytes());
-        self.pieces(base).for_each(|piece| value.extend_from_slice(piece));
+        self.append_to(base, &mut value);
         let is_right = crc32c::crc32c(&value) == self.checksum();
         is_right.then_some(value).ok_or("a patch whose result has another checksum")
     }
@@ -153,6 +165,20 @@ impl<'a> Iterator for Pieces<'a> {
         }
         self.pending = &self.base[copy];
         Some(literal)
+    }
+}
+
+/// Appends the first `bytes` of `source`. A copy of a fixed size needs no call and no branch on the
+/// size, so a short piece is copied with the bytes that follow it, which are then dropped.
+#[inline]
+fn append_start(source: &[u8], bytes: usize, out: &mut Vec<u8>) {
+    let (end, has_room) = (out.len() + bytes, out.capacity() - out.len() >= SHORT_PIECE_BYTES);
+    match source.first_chunk::<SHORT_PIECE_BYTES>() {
+        Some(block) if bytes <= SHORT_PIECE_BYTES && has_room => {
+            out.extend_from_slice(block);
+            out.truncate(end);
+        }
+        _ => out.extend_from_slice(&source[..bytes]),
     }
 }
 

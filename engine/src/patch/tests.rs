@@ -137,6 +137,11 @@ proptest! {
             };
             prop_assert!(patch.len() <= bytes_max);
             prop_assert_eq!(build(base, patch), Ok(value.clone()));
+            // Short pieces take another path where the buffer has room to spare.
+            let mut roomy = Vec::with_capacity(2 * size + 200);
+            roomy.push(7);
+            Patch::trusted(patch).append_to(base, &mut roomy);
+            prop_assert_eq!(roomy.split_first(), Some((&7, &value[..])));
         }
     }
 
