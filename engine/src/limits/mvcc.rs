@@ -57,11 +57,9 @@ pub const REBASE_STEPS_PER_SLICE_MAX: usize = 512;
 pub const REBASE_REACH_RECORDS: usize = 256;
 /// The trial of a base ends when it has patches of this size.
 pub const REBASE_TRIAL_BYTES_MAX: usize = 1024 * 1024;
-/// A rebase makes patches of up to this part of a value.
-pub const REBASE_PATCH_DIVISOR: usize = PATCH_SIZE_DIVISOR / 2;
-/// An import makes patches of up to this many eighths of a value. Two patches of one base can
-/// differ by a little more than the size of both, and the import may not have that base.
-pub const IMPORT_PATCH_EIGHTHS: usize = 2 * 8 / PATCH_SIZE_DIVISOR + 1;
+/// A rebase makes patches of up to this many eighths of a value. Two patches of one base can differ
+/// by a little more than the size of both, and a restore may not have that base.
+pub const REBASE_PATCH_EIGHTHS: usize = 2 * 8 / PATCH_SIZE_DIVISOR + 1;
 /// A trial counts as failed if it searches more than this many bytes for each byte that it saves.
 pub const REBASE_SEARCHED_PER_SAVED_MAX: u64 = 64;
 /// A rewrite of patches fragments the heap, so it must save 1/n of the memory that it frees.

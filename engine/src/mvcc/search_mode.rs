@@ -1,9 +1,8 @@
 //! The limits of the search for bases that differ between a running server and an import.
 
 use crate::limits::{
-    IMPORT_BLEND_DIVISOR, IMPORT_GAIN_DIVISOR, IMPORT_PATCH_EIGHTHS, IMPORT_TRIAL_BASES_MAX,
-    REBASE_BLEND_BYTES_MAX, REBASE_BLEND_DIVISOR, REBASE_GAIN_DIVISOR, REBASE_PATCH_DIVISOR,
-    REBASE_TRIAL_BYTES_MAX,
+    IMPORT_BLEND_DIVISOR, IMPORT_GAIN_DIVISOR, IMPORT_TRIAL_BASES_MAX, REBASE_BLEND_BYTES_MAX,
+    REBASE_BLEND_DIVISOR, REBASE_GAIN_DIVISOR, REBASE_PATCH_EIGHTHS, REBASE_TRIAL_BYTES_MAX,
 };
 use crate::patch::worthwhile_bytes;
 
@@ -25,15 +24,7 @@ impl SearchMode {
     pub(super) fn new_patch_bytes_max(self, value_bytes: usize) -> usize {
         match self {
             SearchMode::Serving => worthwhile_bytes(value_bytes),
-            SearchMode::Import => self.rebased_patch_bytes_max(value_bytes),
-        }
-    }
-
-    /// The largest patch that a rebase makes.
-    pub(super) fn rebased_patch_bytes_max(self, value_bytes: usize) -> usize {
-        match self {
-            SearchMode::Serving => value_bytes / REBASE_PATCH_DIVISOR,
-            SearchMode::Import => value_bytes / 8 * IMPORT_PATCH_EIGHTHS,
+            SearchMode::Import => rebased_patch_bytes_max(value_bytes),
         }
     }
 
@@ -69,4 +60,9 @@ impl SearchMode {
             SearchMode::Import => REBASE_TRIAL_BYTES_MAX.max(IMPORT_TRIAL_BASES_MAX * base_bytes),
         }
     }
+}
+
+/// The largest patch that a rebase makes.
+pub(super) fn rebased_patch_bytes_max(value_bytes: usize) -> usize {
+    value_bytes / 8 * REBASE_PATCH_EIGHTHS
 }

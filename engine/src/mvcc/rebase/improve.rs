@@ -18,6 +18,7 @@ use crate::mvcc::Mvcc;
 use crate::mvcc::boundaries::{is_across, key_of, origin_of};
 use crate::mvcc::choice::{Candidates, Choice};
 use crate::mvcc::revision_log::{Bookmark, NO_RECORD, RecordId};
+use crate::mvcc::search_mode::rebased_patch_bytes_max;
 use crate::patch::{Backoff, is_patchable};
 
 /// A seed looks for a better base among this many versions on each side.
@@ -145,8 +146,8 @@ impl Improve {
         let attempt = self.backoff.attempt(key, version.value.len())?;
         let value = version.value.contiguous();
         let bytes_max = mvcc.sharing.mode.improved_bytes(log.bases.cost_bytes(log.stored(seed)));
-        let bytes_max = bytes_max.min(mvcc.sharing.mode.rebased_patch_bytes_max(value.len()));
-        let mut choice = Choice::new(log, &value, bytes_max);
+        let mut choice =
+            Choice::new(log, &value, bytes_max.min(rebased_patch_bytes_max(value.len())));
         choice.exclude(version.value.bytes);
         let first = index.saturating_sub(CANDIDATES_PER_SIDE);
         let near = (first..=index + CANDIDATES_PER_SIDE).zip(self.window.range(first..));

@@ -12,7 +12,7 @@ use crate::mvcc::bases::{BASE_BYTES, BaseId, Stored};
 use crate::mvcc::boundaries::{crosses, key_of};
 use crate::mvcc::choice::{StoredPatch, may_fit, patch_bytes, to_store};
 use crate::mvcc::revision_log::{Bookmark, FullRevision, RecordId, RevisionLog, Version};
-use crate::mvcc::search_mode::SearchMode;
+use crate::mvcc::search_mode::{SearchMode, rebased_patch_bytes_max};
 use crate::patch::Matcher;
 
 /// A trial ends on one side after this many searches in a row that gain nothing.
@@ -137,7 +137,7 @@ impl Trial {
     fn try_version(&mut self, mvcc: &Mvcc, version: Bookmark) -> Option<bool> {
         let record = mvcc.log.resolve(version)?;
         let value = mvcc.log.value(record);
-        let bytes_max = mvcc.sharing.mode.rebased_patch_bytes_max(value.len());
+        let bytes_max = rebased_patch_bytes_max(value.len());
         if value.bytes.as_ptr() == self.base.as_ptr()
             || !may_fit(self.base.len(), value.len(), bytes_max)
             || mvcc.boundaries.separate(&self.origin, key_of(mvcc, record))
