@@ -13,7 +13,7 @@ use ringbolt_io::error_text;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use super::unpack::{self, Format, SIGNATURE_BYTES};
+use super::unpack::{self, Format, SIGNATURE_BYTES, Scratch};
 use crate::disk::etcd_db::EtcdFile;
 use crate::limits::SNAPSHOT_LOCK_POLL_INTERVAL;
 
@@ -33,9 +33,14 @@ impl Display for Input {
 }
 
 impl Input {
+    /// An input that is refused at once if it is locked.
+    pub(super) fn without_waiting(path: &Path) -> Input {
+        Input { path: path.into(), lock_wait: Some(Duration::ZERO) }
+    }
+
     /// Returns a bbolt file that has all its pages. Input that is compressed or cannot seek goes
-    /// into an unnamed file in `directory` first.
-    pub(super) fn open(&self, directory: &Path) -> Result<EtcdFile, String> {
+    /// into an unnamed file in `scratch` first.
+    pub(super) fn open(&self, scratch: Scratch<'_>) -> Result<EtcdFile, String> {
         let unreadable = |error: io::Error| format!("cannot read it: {}", error_text(&error));
         let opened = match self.is_stdin() {
             true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
@@ -53,8 +58,8 @@ impl Input {
         (&file).take(SIGNATURE_BYTES).read_to_end(&mut start).map_err(unreadable)?;
         let plain = match (Format::of(&start), can_seek) {
             (Format::Plain, true) => self.lock(file)?,
-            (Format::Zip, true) => unpack::unzip(file, directory)?,
-            (format, _) => unpack::stream(format, &mut start.as_slice().chain(file), directory)?,
+            (Format::Zip, true) => unpack::unzip(file, scratch)?,
+            (format, _) => unpack::stream(format, &mut start.as_slice().chain(file), scratch)?,
         };
         let plain = EtcdFile::new(plain).map_err(unreadable)?;
         let layout = Layout::read(&plain).map_err(|error| unpack::explain(&start, error))?;

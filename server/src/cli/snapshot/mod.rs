@@ -8,6 +8,7 @@
 
 mod digest;
 mod input;
+mod load;
 mod restore;
 mod save;
 mod status;
@@ -21,7 +22,7 @@ use std::process::ExitCode;
 use clap::{ArgAction, CommandFactory, Parser, Subcommand, ValueHint};
 use ringbolt_io::error_text;
 
-pub use restore::load;
+pub use load::{load, load_in_memory, open_in_memory};
 
 use crate::config::number::GoDuration;
 use crate::config::secret::{hide_in_urls, print_usage_error};

@@ -6,6 +6,7 @@ use ringbolt_engine::etcd_files::ReadAt;
 use ringbolt_engine::etcd_files::import::{Summary, check_storage_version, summarize};
 
 use super::input::Input;
+use super::unpack::Scratch;
 use super::{EXIT_BAD_FORMAT, Failure, digest, warn};
 use crate::cli::progress;
 
@@ -26,7 +27,7 @@ pub(super) fn run(input: &Input, format: &str) -> Result<String, Failure> {
 }
 
 fn read(input: &Input) -> Result<Summary, String> {
-    let file = input.open(&std::env::temp_dir())?;
+    let file = input.open(Scratch::Directory(&std::env::temp_dir()))?;
     if file.has_digest() {
         digest::verify(&file)?;
     }

@@ -1,7 +1,7 @@
 //! Unpacks a snapshot into an unnamed temporary file, which vanishes with the process.
 //!
 //! The start of the content says how long the database is. So content that is no database, does
-//! not fit on the disk or never ends is refused before it has filled the disk.
+//! not fit or never ends is refused before it has filled the disk or the memory.
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Write};
@@ -11,6 +11,7 @@ use flate2::read::MultiGzDecoder;
 use ringbolt_connect::quantity::size_text;
 use ringbolt_engine::etcd_files::bbolt::read::Layout;
 use ringbolt_io::{error_text, process};
+use rustix::fs::{MemfdFlags, memfd_create};
 use zip::ZipArchive;
 
 use crate::cli::{progress, temporary};
@@ -29,6 +30,14 @@ const OTHER_FORMATS: [(usize, &[u8], &str); 7] = [
     (0, b"BZh", "it is compressed with bzip2; pipe `bzip2 -dc` into this command"),
     (0, b"\x04\x22\x4d\x18", "it is compressed with lz4; pipe `lz4 -dc` into this command"),
 ];
+
+/// Where the unpacked copy goes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Scratch<'a> {
+    Directory(&'a Path),
+    /// No key or value reaches a file system.
+    Memory,
+}
 
 /// How a snapshot is packed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -74,33 +83,33 @@ pub(super) fn explain(start: &[u8], error: String) -> String {
 pub(super) fn stream(
     format: Format,
     from: &mut dyn Read,
-    directory: &Path,
+    scratch: Scratch<'_>,
 ) -> Result<File, String> {
     match format {
-        Format::Plain => copy_database(format, from, directory),
-        Format::Gzip => copy_database(format, &mut MultiGzDecoder::new(from), directory),
+        Format::Plain => copy_database(format, from, scratch),
+        Format::Gzip => copy_database(format, &mut MultiGzDecoder::new(from), scratch),
         Format::Zstd => {
             let mut content =
                 zstd::Decoder::new(from).map_err(|error| format.unreadable(&error))?;
-            copy_database(format, &mut content, directory)
+            copy_database(format, &mut content, scratch)
         }
         Format::Zip => {
             // A zip's table of contents is at its end, so the whole archive must be stored first.
             // An archive larger than the memory is refused, because its store would not fit anyway.
-            let mut archive = Temporary::create(directory)?;
+            let mut archive = Temporary::create(scratch)?;
             let memory = process::memory_bytes().unwrap_or(u64::MAX);
-            let limit = memory.min(temporary::free_bytes(&archive.file).unwrap_or(u64::MAX) / 2);
+            let limit = memory.min(archive.room_bytes().unwrap_or(u64::MAX) / 2);
             if archive.append(format, &mut from.take(limit + 1), None)? > limit {
                 let limit = size_text(limit);
                 return Err(format!("it is a zip archive of over {limit}; give it as a file"));
             }
-            unzip(archive.file, directory)
+            unzip(archive.file, scratch)
         }
     }
 }
 
 /// Unpacks the only file of a zip archive, as k3s and RKE2 write them.
-pub(super) fn unzip(file: File, directory: &Path) -> Result<File, String> {
+pub(super) fn unzip(file: File, scratch: Scratch<'_>) -> Result<File, String> {
     let unreadable = |error: zip::result::ZipError| Format::Zip.unreadable(&error);
     let mut archive = ZipArchive::new(BufReader::new(file)).map_err(unreadable)?;
     let is_file = |at: &usize| !archive.by_index_data(*at).is_ok_and(|entry| entry.is_dir());
@@ -109,18 +118,26 @@ pub(super) fn unzip(file: File, directory: &Path) -> Result<File, String> {
         let count = files.len();
         return Err(format!("it is a zip archive of {count} files; extract the snapshot first"));
     };
-    copy_database(Format::Zip, &mut archive.by_index(only).map_err(unreadable)?, directory)
+    copy_database(Format::Zip, &mut archive.by_index(only).map_err(unreadable)?, scratch)
 }
 
-fn copy_database(format: Format, content: &mut dyn Read, directory: &Path) -> Result<File, String> {
+fn copy_database(
+    format: Format,
+    content: &mut dyn Read,
+    scratch: Scratch<'_>,
+) -> Result<File, String> {
     let mut head = Vec::new();
     let read = content.take(Layout::HEAD_BYTES).read_to_end(&mut head);
     read.map_err(|error| format.unreadable(&error))?;
     let size = Layout::read(&&head[..]).map_err(|error| explain(&head, error))?.size();
-    let mut plain = Temporary::create(directory)?;
-    if let Some(free) = temporary::free_bytes(&plain.file).filter(|free| *free < size) {
+    let mut plain = Temporary::create(scratch)?;
+    if let Some(free) = plain.room_bytes().filter(|free| *free < size) {
         let (size, free) = (size_text(size), size_text(free));
-        return Err(cannot_store(directory, &format!("it needs {size}, and {free} are free")));
+        let cause = match scratch {
+            Scratch::Directory(_) => format!("it needs {size}, and {free} are free"),
+            Scratch::Memory => format!("it needs {size}, and half of the free memory is {free}"),
+        };
+        return Err(cannot_store(scratch, &cause));
     }
     let limit = size.saturating_add(SNAPSHOT_TAIL_BYTES_MAX);
     let mut content = head.as_slice().chain(content).take(limit.saturating_add(1));
@@ -138,14 +155,28 @@ fn copy_database(format: Format, content: &mut dyn Read, directory: &Path) -> Re
 /// A file without a name.
 struct Temporary<'a> {
     file: File,
-    directory: &'a Path,
+    scratch: Scratch<'a>,
 }
 
 impl Temporary<'_> {
-    fn create(directory: &Path) -> Result<Temporary<'_>, String> {
-        let created = tempfile::tempfile_in(directory);
-        let file = created.map_err(|error| cannot_store(directory, &error_text(&error)))?;
-        Ok(Temporary { file, directory })
+    fn create(scratch: Scratch<'_>) -> Result<Temporary<'_>, String> {
+        let created = match scratch {
+            Scratch::Directory(directory) => tempfile::tempfile_in(directory),
+            Scratch::Memory => {
+                memfd_create("snapshot", MemfdFlags::CLOEXEC).map(File::from).map_err(Into::into)
+            }
+        };
+        let file = created.map_err(|error| cannot_store(scratch, &error_text(&error)))?;
+        Ok(Temporary { file, scratch })
+    }
+
+    /// How much the file may grow. Half of the free memory stays for the store that is read from
+    /// the file, and for other programs.
+    fn room_bytes(&self) -> Option<u64> {
+        match self.scratch {
+            Scratch::Directory(_) => temporary::free_bytes(&self.file),
+            Scratch::Memory => temporary::free_memory_bytes().map(|free| free / 2),
+        }
     }
 
     /// Copies all of `from`, and returns its size.
@@ -165,7 +196,7 @@ impl Temporary<'_> {
                 Err(error) => break Err(format.unreadable(&error)),
             };
             if let Err(error) = self.file.write_all(piece) {
-                break Err(cannot_store(self.directory, &error_text(&error)));
+                break Err(cannot_store(self.scratch, &error_text(&error)));
             }
             size += piece.len() as u64;
             bar.set_position(size);
@@ -173,9 +204,14 @@ impl Temporary<'_> {
     }
 }
 
-fn cannot_store(directory: &Path, cause: &str) -> String {
-    format!(
-        "cannot unpack it into {}: {cause}; make room there, or unpack it elsewhere first",
-        directory.display()
-    )
+fn cannot_store(scratch: Scratch<'_>, cause: &str) -> String {
+    match scratch {
+        Scratch::Directory(directory) => format!(
+            "cannot unpack it into {}: {cause}; make room there, or unpack it elsewhere first",
+            directory.display()
+        ),
+        Scratch::Memory => {
+            format!("cannot unpack it in memory: {cause}; unpack it into a file, and name that")
+        }
+    }
 }
