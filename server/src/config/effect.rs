@@ -56,7 +56,14 @@ pub(super) fn warnings(config: &Config) -> Vec<Notice> {
         "feature-gates" => gates_warning(&config.feature_gates),
         _ => Some(warning(name, reason(name, config)?)),
     };
-    changed.filter_map(|flag| warn(flag.name)).collect()
+    changed.filter_map(|flag| warn(flag.name)).chain(lease_warning(&config.feature_gates)).collect()
+}
+
+fn lease_warning(gates: &Gates) -> Option<Notice> {
+    let text = "the gate LeaseCheckpoint is not supported, so leases can expire later than in \
+                etcd: each election renews them to their full TTL";
+    let fields = vec![("flag", "--feature-gates".into())];
+    gates.asks_for_lease_checkpoints().then(|| Notice::warn(text, fields))
 }
 
 /// The warning for `--feature-gates`. It names the gates that have no effect, because another gate
@@ -75,7 +82,7 @@ fn gates_warning(gates: &Gates) -> Option<Notice> {
 #[must_use]
 pub fn reason(name: &str, config: &Config) -> Option<&'static str> {
     let gates = &config.feature_gates;
-    if name == "feature-gates" && (gates.has_effect() || !gates.has_idle_change()) {
+    if name == "feature-gates" && (gates.has_effect() || gates.are_default()) {
         return None;
     }
     if let Some(reason) = early_reason(name, &config.settings) {

@@ -30,6 +30,9 @@ pub const FOLLOWER_COMMIT: &str = "FollowerCommit";
 pub const LOST_MACHINE_DETECTION: &str = "LostMachineDetection";
 /// Our own gates, which are the only ones that have an effect. All are on by default.
 const OWN_GATES: [&str; 2] = [FOLLOWER_COMMIT, LOST_MACHINE_DETECTION];
+/// etcd's gates that keep a lease's remaining time across elections. Ringbolt lacks that, which
+/// clients can notice, unlike the lack of the other gates.
+const LEASE_GATES: [&str; 2] = ["LeaseCheckpoint", "LeaseCheckpointPersist"];
 
 /// Name, stage and default of our own gates and of every feature gate in etcd 3.7.
 pub const GATES: &[(&str, Stage, bool)] = &[
@@ -103,13 +106,19 @@ impl Gates {
     /// Returns true if every gate is known and has its default value.
     #[must_use]
     pub fn are_default(&self) -> bool {
-        !self.has_effect() && !self.has_idle_change()
+        !self.has_effect() && !self.has_idle_change() && !self.asks_for_lease_checkpoints()
     }
 
     /// Returns true if a gate that has an effect differs from its default.
     #[must_use]
     pub fn has_effect(&self) -> bool {
         !OWN_GATES.iter().all(|name| self.is_enabled(name))
+    }
+
+    /// Returns true if etcd would keep the remaining time of leases across elections.
+    #[must_use]
+    pub fn asks_for_lease_checkpoints(&self) -> bool {
+        LEASE_GATES.iter().any(|name| self.is_enabled(name))
     }
 
     /// Returns true if a gate is unknown, or if one without an effect differs from its default.
@@ -125,11 +134,12 @@ impl Gates {
         names.filter(|name| GATES.iter().all(|(known, ..)| known != name)).collect()
     }
 
-    /// Returns the gates that have no effect and differ from their default.
+    /// Returns the gates that differ from their default, and whose lack no client can notice.
     #[must_use]
     pub fn idle(&self) -> Vec<&str> {
         let changed = GATES.iter().filter(|(name, _, default)| self.is_enabled(name) != *default);
-        changed.map(|(name, ..)| *name).filter(|name| !OWN_GATES.contains(name)).collect()
+        let is_idle = |name: &&str| !OWN_GATES.contains(name) && !LEASE_GATES.contains(name);
+        changed.map(|(name, ..)| *name).filter(is_idle).collect()
     }
 }
 
