@@ -71,6 +71,40 @@ fn a_running_server_is_not_disturbed() {
     server.put("still", "serving");
 }
 
+/// What a start could not bind here is only a warning, because the file may be for another machine.
+#[test]
+fn listeners_that_cannot_be_bound_here_get_a_warning() {
+    let harness = Harness::new("check-listeners");
+    fs::write(harness.path.join("taken"), "").unwrap();
+    let binds_anything = fs::read_to_string("/proc/sys/net/ipv4/ip_nonlocal_bind");
+    let binds_anything = binds_anything.is_ok_and(|it| it.trim() == "1");
+    for (url, warning) in [
+        (
+            "http://192.0.2.77:2381",
+            Some("cannot listen on the address").filter(|_| !binds_anything),
+        ),
+        ("unix://taken", Some("taken by another kind of file")),
+        ("unix://none/m.sock", Some("directory of a socket does not exist")),
+        ("http://127.0.0.2:2381", None),
+        ("http://0.0.0.0:2381", None),
+    ] {
+        let (code, report, error) = check(&harness, &format!("--listen-metrics-urls={url}"), &[]);
+        let line = report.lines().find(|line| line.ends_with(&format!("(url: {url})")));
+        assert_eq!((code, line.is_some()), (0, warning.is_some()), "{report}{error}");
+        assert!(line.zip(warning).is_none_or(|(line, text)| line.contains(text)), "{report}");
+    }
+}
+
+/// Clients can notice the lack of this gate, so it is not listed among the harmless ones.
+#[test]
+fn lease_checkpoints_get_a_warning_of_their_own() {
+    let harness = Harness::new("check-gates");
+    let flags = "--feature-gates=LeaseCheckpoint=true,InitialCorruptCheck=true";
+    let (_, report, _) = check(&harness, flags, &[]);
+    assert!(report.contains("leases can expire later than in etcd"), "{report}");
+    assert!(report.contains("gates: InitialCorruptCheck; "), "{report}");
+}
+
 /// Each failure is one plain line on standard error, with the exit code of the start.
 #[test]
 fn errors_are_one_line() {

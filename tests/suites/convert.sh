@@ -6,7 +6,7 @@ set -euo pipefail
 # shellcheck source=tests/suites/lib.sh
 source tests/suites/lib.sh
 peers etcd
-need openssl curl perl
+need openssl curl perl jq
 # shellcheck source=tests/lib/members.sh
 source tests/lib/members.sh
 # shellcheck source=tests/lib/pki.sh
@@ -17,6 +17,8 @@ source tests/lib/strace.sh
 source tests/suites/convert/mixed.sh
 # shellcheck source=tests/suites/convert/advice.sh
 source tests/suites/convert/advice.sh
+# shellcheck source=tests/suites/convert/assess.sh
+source tests/suites/convert/assess.sh
 # shellcheck source=tests/suites/convert/pooled.sh
 source tests/suites/convert/pooled.sh
 
@@ -734,7 +736,7 @@ part_releases() { # side by side, each on ports of its own
     for release in 3.4 3.5 3.6; do
         has_peers "etcd-$release" || { not_checked "etcd $release"; continue; }
         port=$((port + 10))
-        parts=(stopped flags wal_dir alarm restored cluster left_behind renames undecidable)
+        parts=(stopped flags wal_dir alarm restored cluster left_behind renames undecidable assess_obstacles)
         [ $release != 3.4 ] || parts+=(short_log)
         [ $release = 3.6 ] || parts+=(newer_snapshot) # 3.6 refuses it
         [ $release != 3.6 ] || parts+=(to_etcd to_etcd_joined)
@@ -749,10 +751,11 @@ part_releases() { # side by side, each on ports of its own
 }
 
 PARTS=(wal_dir refusals cluster left_behind restored restored_in_place to_etcd damaged_member damaged_quorum
-    leftover_force emptied_quorum unfinished_restore)
+    leftover_force emptied_quorum unfinished_restore assess)
 is_quick || PARTS+=(stopped flags wal_dir_inside linked new_writes alarm tls auto_tls rejoin
     waiting owner forced resources full_undo pooled renames kills hidden_writes to_etcd_places
-    to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills not_a_member history releases)
+    to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills not_a_member history
+    assess_obstacles releases)
 [ $# = 0 ] || PARTS=("$@")
 for part in "${PARTS[@]}"; do
     echo "== $part, after $SECONDS s"

@@ -32,6 +32,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "server/admin",
         &[
+            "ringbolt-client",
             "ringbolt-connect",
             "ringbolt-engine",
             "ringbolt-health",

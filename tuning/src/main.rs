@@ -12,13 +12,13 @@ mod output;
 mod plan;
 mod probe;
 mod profile;
-mod sizing;
 mod text;
 
 use std::error::Error;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
+use ringbolt_client::sizing;
 use ringbolt_connect::flags::{SettingsError, subcommands_first};
 use ringbolt_connect::manual::{Shell, print_completion, print_man_page};
 use ringbolt_io::error_text;

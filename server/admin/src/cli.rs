@@ -40,6 +40,13 @@ enum Command {
     Revert(Box<crate::revert::Options>),
     /// Show the members of a cluster, and the prefixes and clients that load them
     Top(Box<crate::top::Options>),
+    /// Tell whether an etcd cluster can move to Ringbolt, what it needs there, and what changes
+    ///
+    /// It reads a running etcd or a snapshot, changes nothing, and prints no stored value. It is
+    /// safe beside a production etcd. The exit status is 0 if the cluster is ready to move, 3 if
+    /// something stands in the way, 4 if the endpoints run Ringbolt already, and 1 if the
+    /// assessment has failed.
+    Assess(Box<crate::assess::Options>),
     /// End a move from etcd, once every member runs Ringbolt. There is no way back afterwards
     Finish(Box<ConnectionOptions>),
     /// Make a data directory from another store
@@ -58,7 +65,7 @@ enum Command {
 }
 
 /// Runs the command line of this process. Exits with 2 for wrong arguments, and 1 for a failure.
-/// `status` and `top` also tell the state of the cluster by their exit status.
+/// `status`, `top` and `assess` also tell the state of the cluster by their exit status.
 pub fn run() -> ExitCode {
     let arguments = match Arguments::try_parse_from(words()) {
         Ok(arguments) => arguments,
@@ -77,6 +84,7 @@ fn run_command(command: Command) -> Result<ExitCode, String> {
     let result = match command {
         Command::Status(options) => return crate::status::run(*options),
         Command::Top(options) => return crate::top::run(*options),
+        Command::Assess(options) => return crate::assess::run(*options),
         Command::Backup(command) => crate::backup::run(*command),
         Command::Changes(options) => crate::revert::changes::run(*options),
         Command::Revert(options) => crate::revert::run(*options),

@@ -1,5 +1,5 @@
-//! `ringbolt-admin`: the health and the load of a cluster, backups, reverts, and moves from and to
-//! kine.
+//! `ringbolt-admin`: the health and the load of a cluster, backups, reverts, the move from etcd,
+//! and moves from and to kine.
 //!
 //! It is a program of its own, so that the server links no SQL client, object store or tokio.
 //!
@@ -36,6 +36,7 @@
 //! - `begin_write`, `commit` of the three databases: the counter of kine's ids. Proof: the table
 //!   has no row (`require_empty`). No statement deletes or updates one.
 
+mod assess;
 mod backup;
 mod cli;
 mod client;

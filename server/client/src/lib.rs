@@ -12,6 +12,7 @@ pub mod kubernetes;
 pub mod limits;
 mod login;
 pub mod method;
+pub mod sizing;
 mod socket;
 mod status;
 

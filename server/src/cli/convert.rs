@@ -15,10 +15,10 @@ use ringbolt_io::process;
 use super::{check, progress};
 use crate::config::secret::{hide_in_urls, print_usage_error};
 use crate::config::{Config, Input, Personality};
+use crate::disk::convert;
 use crate::disk::convert::resources::{Needs, free_bytes};
 use crate::disk::convert::to_etcd::{self, Intent, Returned};
 use crate::disk::convert::undo::{self, Outcome, Request};
-use crate::disk::convert::{self, Inspection};
 use crate::disk::data_dir::{kept, offline};
 use crate::process::fatal::quoted;
 
@@ -65,7 +65,7 @@ pub struct Options {
 }
 
 /// Runs the command; `input` has the whole command line. Exits with 2 for wrong arguments, and with
-/// 1 if the conversion would fail, or the directory was not given back.
+/// 1 if a check of the dry run has failed, or the directory was not given back.
 pub fn run(input: &Input<'_>) -> ExitCode {
     let result = match Options::try_parse_from(&input.arguments[1..]) {
         Ok(options) if options.undo => run_undo(&options),
@@ -75,6 +75,13 @@ pub fn run(input: &Input<'_>) -> ExitCode {
             dry_run(&data_dir, wal_dir.as_deref(), None)
         }
         Err(error) => match start_line(input).filter(|_| error.use_stderr()) {
+            Some(arguments) if matches!(&arguments[..], [_, file] if Path::new(file).is_file()) => {
+                let file = quoted(Path::new(&arguments[1]));
+                Err(format!(
+                    "a dry run reads a data directory, which --data-dir names; to check a \
+                     snapshot, run: ringbolt-admin assess {file}"
+                ))
+            }
             Some(arguments) => match check::verify(&Input { arguments: &arguments, ..*input }) {
                 Ok(config) => dry_run(&config.data_dir, config.wal_dir.as_deref(), Some(&config)),
                 Err(code) => return code,
@@ -133,15 +140,13 @@ fn dry_run(data_dir: &Path, wal_dir: Option<&Path>, config: Option<&Config>) -> 
     let budget = config.map_or(0, |config| config.memory_budget_bytes);
     let quota =
         config.map_or(effective_quota_bytes(0), |config| config.default_keyspace().quota_bytes);
-    let loaded = match convert::inspect(data_dir, wal_dir, &mut reading_bar())? {
-        Inspection::Loaded(loaded) => loaded,
-        Inspection::Running { database_bytes, refusal } => {
-            let needs = Needs::estimate(database_bytes, budget);
-            print_rows(&[("etcd's database", size_text(database_bytes))], &needs, data_dir);
-            print("These are estimates: the keys cannot be read while etcd runs.");
-            warn(needs.warnings(quota).into_iter().chain(needs.check(data_dir, wal_dir).err()));
-            return Err(refusal);
-        }
+    let Some(loaded) = convert::inspect(data_dir, wal_dir, &mut reading_bar())? else {
+        print(
+            "etcd is running, so its store was not checked. Repeat this command once etcd is \
+             stopped.\nTo see the memory and the disk space that the store needs, run: \
+             ringbolt-admin assess",
+        );
+        return Ok(());
     };
     let (NewStore { identity, state, entries, .. }, needs) =
         (&loaded.store, Needs::of(&loaded.store, budget));

@@ -43,6 +43,7 @@ mod yaml;
 pub(crate) use build::resolve_path;
 pub use ringbolt_connect::quantity::size;
 pub use ringbolt_connect::{number, url};
+pub use yaml::document as yaml_document;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};

@@ -45,3 +45,5 @@
 pub(crate) mod convert;
 pub mod data_dir;
 pub mod etcd_db;
+
+pub use convert::resources::{Needs, Times};

@@ -1,8 +1,10 @@
 //! `ringbolt config check [FILE]`: validates a configuration and prints what is in effect.
 //!
-//! It binds and writes nothing and takes no lock, so it can run beside the server.
+//! It opens no port, writes nothing and takes no lock, so it can run beside the server.
 
+mod listeners;
 mod report;
+pub mod review;
 mod steps;
 
 use std::io::Write;
@@ -13,7 +15,7 @@ use crate::config::{self, Config, Exit, Input, Outcome, Personality, help};
 
 const USAGE: &str = "  ringbolt config check [FILE | flags]
     Check a configuration file, flags or variables as a start would, and print the
-    settings, certificates and warnings. Binds and writes nothing.
+    settings, certificates and warnings. Opens no port and writes nothing.
 
 ";
 
@@ -103,20 +105,25 @@ fn check(input: &Input<'_>) -> Exit {
 
 /// Turns what a start would print or log before it has a `Config` into plain text.
 fn early_exit(mut exit: Exit) -> Exit {
-    let server_usage = help::usage(Personality::Ringbolt);
     if exit.code == 0 {
-        return if exit.stderr == server_usage { usage() } else { exit };
+        return if exit.stderr == help::usage(Personality::Ringbolt) { usage() } else { exit };
     }
+    let error = take_cause(&mut exit);
+    let (stdout, stderr) = (report::warnings(&exit.notices), report::error(&error));
+    Exit { stdout, stderr, code: exit.code, ..Exit::default() }
+}
+
+/// The cause of a failed start. Only the notices that precede it stay in `exit`.
+fn take_cause(exit: &mut Exit) -> String {
     let is_failure = |notice: &config::notice::Notice| {
         notice.level == Level::Fatal || notice.message == config::VERIFY_FAILED
     };
-    let error = match exit.notices.iter().position(is_failure) {
+    match exit.notices.iter().position(is_failure) {
         Some(index) => report::failure(&exit.notices.split_off(index)[0]),
         None => {
+            let server_usage = help::usage(Personality::Ringbolt);
             let text = exit.stderr.strip_suffix(&server_usage).unwrap_or(&exit.stderr);
             exit.panic.as_deref().unwrap_or(text).lines().collect::<Vec<_>>().join("; ")
         }
-    };
-    let (stdout, stderr) = (report::warnings(&exit.notices), report::error(&error));
-    Exit { stdout, stderr, code: exit.code, ..Exit::default() }
+    }
 }

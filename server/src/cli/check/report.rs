@@ -90,7 +90,8 @@ pub fn error(text: &str) -> String {
     format!("ringbolt config check: {}\n", shown(text))
 }
 
-fn sentence(notice: &Notice) -> String {
+/// A log line as one line of text.
+pub fn sentence(notice: &Notice) -> String {
     let field = |(key, value): &(&str, Json)| format!("{key}: {}", plain(value));
     match notice.fields.iter().map(field).collect::<Vec<_>>().join("; ") {
         fields if fields.is_empty() => notice.message.clone(),

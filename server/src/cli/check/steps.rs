@@ -1,15 +1,14 @@
-//! The checks of a start that need no socket, no write and no other server.
+//! The checks of a start that need no open port, no write and no other server.
 
 use std::path::Path;
 
-use ringbolt_io::{Address, process};
+use ringbolt_io::process;
 use rustix::fs::{Access, access};
 
+use super::listeners;
 use crate::api::auth::Tokens;
 use crate::config::initial_cluster::InitialCluster;
-use crate::config::limits::SOCKET_PATH_BYTES_MAX;
 use crate::config::notice::Notice;
-use crate::config::url::Url;
 use crate::config::{Config, removed, resolve_path, validate};
 use crate::disk::convert;
 use crate::disk::data_dir::{self, DirectoryState, claim, nearby, teardown, unused, wal_dir};
@@ -50,7 +49,8 @@ pub fn run(config: &Config, findings: &mut Findings) -> Result<(), String> {
     for sockets in [SocketUse::Clients, SocketUse::Peers] {
         notices.extend(UnixAccess::resolve(config, sockets)?.hidden_sockets(config));
     }
-    listeners(config, notices)?;
+    listeners::check(config)?;
+    notices.extend(listeners::warnings(config));
     if directories(config, notices)? == DirectoryState::Empty && config.cluster.discovery.is_none()
     {
         removed::check_first_start(&config.settings)?;
@@ -70,32 +70,6 @@ fn log_outputs(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String>
             access(target, Access::WRITE_OK).map_err(|errno| {
                 format!("open sink {name:?}: {}", io_error_text(target, &errno.into()))
             })?;
-        }
-    }
-    Ok(())
-}
-
-fn listeners(config: &Config, notices: &mut Vec<Notice>) -> Result<(), String> {
-    let urls: Vec<&Url> = config.listen_urls().collect();
-    for (index, url) in urls.iter().enumerate() {
-        let address = url.listen_address().map_err(|error| format!("{error}; correct {url}"))?;
-        let may_share = config.sockets.reuse_port && !url.is_unix();
-        let overlaps = |other: &&&Url| other.bind_address().overlaps(&url.bind_address());
-        if let Some(other) = urls[..index].iter().find(overlaps).filter(|_| !may_share) {
-            return Err(format!("{other} and {url} listen on the same address; change one"));
-        }
-        let Address::Unix(path) = address else { continue };
-        if path.as_os_str().len() > SOCKET_PATH_BYTES_MAX {
-            let max = SOCKET_PATH_BYTES_MAX;
-            return Err(format!("{url}: a socket's path has at most {max} bytes; shorten it"));
-        }
-        // Not an error, because a service manager often creates the directory for each start.
-        let path = resolve_path(&path);
-        let is_missing =
-            |parent: &Path| !parent.is_dir() && !resolve_path(&config.data_dir).starts_with(parent);
-        if path.parent().is_some_and(is_missing) {
-            let text = "the directory of a socket does not exist; create it before the start";
-            notices.push(Notice::warn(text, vec![("url", url.to_string().into())]));
         }
     }
     Ok(())

@@ -5,7 +5,7 @@
 //! are sequences. Unknown keys are ignored, as in etcd, but produce a warning; one that
 //! would restrict access is an error.
 
-mod document;
+pub mod document;
 mod ignored;
 mod scalar;
 #[cfg(test)]

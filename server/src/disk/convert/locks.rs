@@ -167,11 +167,9 @@ pub fn lock(source: &Source) -> Result<Locks, String> {
     }
 }
 
-/// The size of the bbolt file if another process holds its lock, and otherwise `None`.
-pub fn locked_database_bytes(source: &Source) -> Option<u64> {
-    let path = source.member_dir.join(DB);
-    lock_db(&path).err().filter(|error| error.kind() == ErrorKind::WouldBlock)?;
-    path.metadata().ok().map(|metadata| metadata.len())
+/// Whether another process holds the lock of the bbolt file.
+pub fn is_database_locked(source: &Source) -> bool {
+    lock_db(&source.member_dir.join(DB)).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
 }
 
 fn lock_db(path: &Path) -> io::Result<File> {

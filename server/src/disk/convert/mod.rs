@@ -97,20 +97,7 @@ pub fn command(config: &Config, action: &str) -> String {
     format!("ringbolt convert {action} --data-dir {data_dir}{}", wal.unwrap_or_default())
 }
 
-/// What can be told of etcd's store.
-pub enum Inspection {
-    /// All of it.
-    Loaded(Box<Loaded>),
-    /// Only its size, because it is in use.
-    Running {
-        /// The size of etcd's database file.
-        database_bytes: u64,
-        /// Why a conversion would be refused now.
-        refusal: String,
-    },
-}
-
-/// Reads etcd's store as a conversion would, and changes nothing.
+/// Reads etcd's store as a conversion would, and changes nothing. `None` if it is in use.
 ///
 /// # Errors
 /// Why a conversion would be refused. Disk space and the peers are not checked.
@@ -118,7 +105,7 @@ pub fn inspect(
     data_dir: &Path,
     wal_dir: Option<&Path>,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Inspection, String> {
+) -> Result<Option<Loaded>, String> {
     if data_dir::identify(data_dir, &[], &mut Vec::new())? != DirectoryState::Etcd {
         let what = match etcd::has_been_here(data_dir) {
             true => "is already converted",
@@ -127,13 +114,11 @@ pub fn inspect(
         return Err(format!("{} {what}", data_dir.display()));
     }
     let source = locks::locate(data_dir, wal_dir, false)?;
-    let _locks = match (locks::lock(&source), locks::locked_database_bytes(&source)) {
-        (Err(refusal), Some(database_bytes)) => {
-            return Ok(Inspection::Running { database_bytes, refusal });
-        }
-        (locks, _) => locks?,
+    let _locks = match locks::lock(&source) {
+        Err(_) if locks::is_database_locked(&source) => return Ok(None),
+        locks => locks?,
     };
-    load(&source, progress).map(|loaded| Inspection::Loaded(Box::new(loaded)))
+    load(&source, progress).map(Some)
 }
 
 impl Conversion {

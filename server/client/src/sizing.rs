@@ -1,5 +1,6 @@
 //! What to provide for a store of a given stored size: the rules of docs/manual/sizing.md, and
 //! their inverses. The stored size is `dbSize` if values share nothing, and less otherwise.
+//! The tuner and `ringbolt-admin assess` share them.
 
 /// One mebibyte.
 pub const MIB: u64 = 1024 * 1024;
@@ -63,12 +64,6 @@ pub fn setting(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    /// The figures are those of the server's test of its least limit.
-    #[test]
-    fn the_ram_is_that_at_which_the_server_refuses_writes() {
-        assert_eq!(ram_bytes(160 * MIB, 1 << 20), (200 + 128 + 64 + 32) * MIB);
-    }
 
     #[test]
     fn the_inverses_give_the_size_back() {

@@ -1,0 +1,287 @@
+//! Judges a store and its settings. A `Report` is also the output of `--json`.
+
+use ringbolt_client::sizing::{self, MIB};
+use ringbolt_connect::file::quoted;
+use ringbolt_connect::quantity::size_text;
+use ringbolt_engine::etcd_files::import::check_storage_version;
+use ringbolt_engine::state::etcd::Dialect;
+use ringbolt_server::cli::check::review::Review;
+use ringbolt_server::disk::Times;
+use serde::Serialize;
+
+use super::start_line::{StartLine, UNKNOWN};
+use super::{Store, release};
+
+/// The oldest etcd whose files can be converted.
+const RELEASE_MIN: (u32, u32) = (3, 4);
+
+/// The whole assessment.
+#[derive(Serialize)]
+pub struct Report {
+    pub verdict: Verdict,
+    /// What stands in the way, each with its next step. Refused settings are among them.
+    pub obstacles: Vec<String>,
+    /// `None` if the endpoints run Ringbolt, like the next two.
+    pub method: Option<Method>,
+    pub store: Option<Store>,
+    pub needs: Option<Figures>,
+    /// `None` without `--settings`.
+    pub settings: Option<Settings>,
+    pub warnings: Vec<String>,
+    /// The commands to run next.
+    pub next: Vec<String>,
+}
+
+/// The answer in one word.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    Ready,
+    Blocked,
+    AlreadyRingbolt,
+}
+
+/// How the cluster can move.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Method {
+    /// Without an outage.
+    OneAtATime,
+    /// With an outage, because no quorum is left while a member converts.
+    TooFewVoters,
+    /// With an outage, because this etcd cannot be in one cluster with Ringbolt.
+    AllAtOnce,
+}
+
+/// What each member needs.
+#[derive(Serialize)]
+pub struct Figures {
+    pub is_upper_bound: bool,
+    /// The RAM to provide. It covers the peak, and lets the server accept writes.
+    pub ram_bytes: u64,
+    /// The highest resident memory during the conversion and a restart.
+    pub peak_ram_bytes: u64,
+    pub stored_bytes: u64,
+    /// The free space that the conversion needs beside etcd's files.
+    pub conversion_disk_bytes: u64,
+    /// The disk space to provide in the long run.
+    pub disk_bytes: u64,
+    pub conversion_s: Seconds,
+    pub restart_s: Seconds,
+}
+
+/// A time, with a fast disk and with a gp3 volume.
+#[derive(Serialize)]
+pub struct Seconds {
+    pub fast_disk: f64,
+    pub slow_disk: f64,
+}
+
+/// What becomes of etcd's settings.
+#[derive(Serialize)]
+pub struct Settings {
+    /// The files that were read.
+    pub files: Vec<String>,
+    pub refused: Vec<String>,
+    pub different: Vec<Remark>,
+    pub without_effect: Vec<Remark>,
+}
+
+/// A setting, and what to know about it.
+#[derive(Serialize)]
+pub struct Remark {
+    pub setting: String,
+    pub reason: String,
+}
+
+impl Verdict {
+    /// The exit status of the command.
+    pub fn exit_code(self) -> u8 {
+        match self {
+            Verdict::Ready => 0,
+            Verdict::Blocked => 3,
+            Verdict::AlreadyRingbolt => 4,
+        }
+    }
+}
+
+impl Report {
+    /// The report on endpoints that run Ringbolt.
+    pub fn of_ringbolt(next: String) -> Report {
+        Report {
+            verdict: Verdict::AlreadyRingbolt,
+            obstacles: Vec::new(),
+            method: None,
+            store: None,
+            needs: None,
+            settings: None,
+            warnings: Vec::new(),
+            next: vec![next],
+        }
+    }
+
+    /// The report on an etcd.
+    pub fn new(mut store: Store, settings: Option<(Review, StartLine)>) -> Report {
+        let figures = Figures::of(&store);
+        let mut obstacles = std::mem::take(&mut store.obstacles);
+        obstacles.extend(obstacles_of(&store));
+        let mut warnings = std::mem::take(&mut store.warnings);
+        let mut next = next_commands(&store, settings.as_ref());
+        let settings = settings.map(|(review, line)| {
+            let (too_little, tight) = fit(&store, &figures, &review, &line);
+            let (settings, of_settings) = Settings::of(review, line);
+            obstacles
+                .extend(settings.refused.iter().map(|it| format!("a setting is refused: {it}")));
+            obstacles.extend(too_little);
+            warnings.extend(tight.into_iter().chain(of_settings));
+            settings
+        });
+        // Each obstacle names its own next step.
+        next.retain(|_| obstacles.is_empty());
+        Report {
+            verdict: if obstacles.is_empty() { Verdict::Ready } else { Verdict::Blocked },
+            obstacles,
+            method: Some(Method::of(&store)),
+            store: Some(store),
+            needs: Some(figures),
+            settings,
+            warnings,
+            next,
+        }
+    }
+}
+
+impl Method {
+    fn of(store: &Store) -> Method {
+        let version = store.etcd_version.as_deref().unwrap_or_default();
+        match Dialect::of_release(&format!("{version}.0")) {
+            Ok(_) if store.voters >= 3 => Method::OneAtATime,
+            Err(_) if store.members > 1 => Method::AllAtOnce,
+            _ => Method::TooFewVoters,
+        }
+    }
+}
+
+impl Figures {
+    fn of(store: &Store) -> Figures {
+        let (needs, whole) = (&store.needs, |bytes: u64| bytes.next_multiple_of(MIB));
+        let disk_bytes = sizing::disk_bytes(needs.stored_bytes, store.members as u64);
+        Figures {
+            is_upper_bound: store.is_live,
+            ram_bytes: whole(needs.memory_bytes.max(needs.peak_bytes())),
+            peak_ram_bytes: whole(needs.peak_bytes()),
+            stored_bytes: needs.stored_bytes,
+            conversion_disk_bytes: whole(needs.disk_bytes()),
+            disk_bytes: whole(disk_bytes.max(needs.disk_bytes())),
+            conversion_s: Seconds::of(&needs.conversion_time(store.database_bytes)),
+            restart_s: Seconds::of(&needs.restart_time()),
+        }
+    }
+}
+
+impl Seconds {
+    fn of(times: &Times) -> Seconds {
+        let tenths = |time: std::time::Duration| (time.as_secs_f64() * 10.0).ceil() / 10.0;
+        Seconds { fast_disk: tenths(times.fast), slow_disk: tenths(times.slow) }
+    }
+}
+
+impl Settings {
+    /// Also returns the warnings. A refusal is only a warning if it may be due to a value that the
+    /// files do not have.
+    fn of(review: Review, line: StartLine) -> (Settings, Vec<String>) {
+        let (mut doubtful, mut refused): (Vec<_>, Vec<_>) =
+            review.refused_flags.into_iter().partition(|cause| cause.contains(UNKNOWN));
+        let has_gaps = !doubtful.is_empty() || !line.gaps.is_empty();
+        match review.refusal {
+            Some(cause) if has_gaps || cause.contains(UNKNOWN) => doubtful.push(cause),
+            cause => refused.extend(cause),
+        }
+        let doubtful = doubtful.into_iter().map(|cause| {
+            format!("the check is incomplete, perhaps only for lack of a variable's value: {cause}")
+        });
+        let warnings = line.gaps.into_iter().chain(doubtful).chain(review.warnings);
+        let remark = |(setting, reason)| Remark { setting, reason };
+        let settings = Settings {
+            files: line.files.iter().map(|path| path.display().to_string()).collect(),
+            refused,
+            different: review.different.into_iter().map(remark).collect(),
+            without_effect: review.without_effect.into_iter().map(remark).collect(),
+        };
+        (settings, warnings.map(|text| text.replace(UNKNOWN, "VARIABLE")).collect())
+    }
+}
+
+fn obstacles_of(store: &Store) -> Vec<String> {
+    let mut obstacles = Vec::new();
+    if let Some(version) = &store.etcd_version {
+        if release(version).is_some_and(|release| release < RELEASE_MIN) {
+            obstacles
+                .push(format!("etcd {version} is too old to convert; upgrade it to 3.4 first"));
+        } else if let Err(cause) = check_storage_version(Some(version)) {
+            obstacles.push(format!("this etcd is too new: {cause}"));
+        }
+    }
+    if store.alarms.corrupt {
+        obstacles.push(
+            "the alarm CORRUPT is active, and a conversion would keep the damage; replace the \
+             member that `etcdctl alarm list` names, and run `etcdctl alarm disarm`"
+                .to_owned(),
+        );
+    }
+    if store.alarms.no_space {
+        obstacles.push(
+            "the alarm NOSPACE is active, so writes would still be refused after the move; compact \
+             and defragment etcd, and run `etcdctl alarm disarm`"
+                .to_owned(),
+        );
+    }
+    obstacles
+}
+
+/// Compares the needs with the limits of the pod or the unit. Returns an obstacle and the warnings.
+fn fit(
+    store: &Store,
+    figures: &Figures,
+    review: &Review,
+    line: &StartLine,
+) -> (Option<String>, Vec<String>) {
+    let (mut obstacle, mut warnings) = (None, Vec::new());
+    if let Some(limit) = line.memory_limit_bytes.filter(|limit| *limit < figures.ram_bytes) {
+        let (limit, mib) = (size_text(limit), figures.ram_bytes / MIB);
+        let text = format!("the memory limit is {limit}");
+        match store.is_live {
+            true => warnings.push(format!("{text}, which may be too low; a snapshot will tell")),
+            false => obstacle = Some(format!("{text}; raise it to more than {mib} MiB")),
+        }
+    }
+    if let Some(limit) = line.startup_s.filter(|limit| *limit < figures.conversion_s.slow_disk) {
+        warnings.push(format!(
+            "the startup probe allows {limit} s, and the conversion may take longer; raise its \
+             failureThreshold"
+        ));
+    }
+    // etcd's own size says nothing about how close Ringbolt's is to the quota.
+    if let Some(config) = review.config.as_ref().filter(|_| !store.is_live) {
+        warnings.extend(store.needs.quota_warning(config.default_keyspace().quota_bytes));
+    }
+    (obstacle, warnings)
+}
+
+fn next_commands(store: &Store, settings: Option<&(Review, StartLine)>) -> Vec<String> {
+    let mut commands = store.snapshot_commands.clone();
+    if let Some(assess) = commands.last_mut() {
+        let given = settings.iter().flat_map(|(_, line)| &line.given);
+        assess.extend(given.map(|path| format!(" --settings {}", quoted(path))));
+        return commands;
+    }
+    let config = settings.and_then(|(review, _)| review.config.as_deref());
+    let known = |path: &std::path::Path| Some(quoted(path)).filter(|it| !it.contains(UNKNOWN));
+    let data_dir = config.filter(|it| !it.data_dir_is_default).and_then(|it| known(&it.data_dir));
+    let wal_dir = config.and_then(|it| known(it.wal_dir.as_ref()?));
+    vec![format!(
+        "ringbolt convert --dry-run --data-dir {}{}",
+        data_dir.as_deref().unwrap_or("DATA_DIR"),
+        wal_dir.map(|path| format!(" --wal-dir {path}")).unwrap_or_default()
+    )]
+}
