@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::io;
 use std::process::ExitCode;
 
-use clap::error::{ContextKind, ContextValue};
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use ringbolt_connect::manual::{Shell, print_completion, print_man_page};
 
@@ -13,7 +13,7 @@ use crate::workloads::replay::record;
 use crate::{driver, flags, report, server, workloads};
 
 /// The flags of the fixed measures, which `compare` refuses with a pointer to their program.
-const MEASURES_FLAGS: &str = "--only --strict --auth --values --seconds --keys --leases \
+const MEASURES_FLAGS: &str = "--only --auth --values --seconds --keys --leases \
     --revisions --connections --kubernetes-seconds --store-megabytes --store-seconds --trials \
     --join-megabytes";
 
@@ -30,6 +30,9 @@ Examples:
 
   Compare two servers that are already running:
     ringbolt-bench compare --server old=10.0.0.1:2379 --server new=10.0.1.1:2379
+
+  Fail a CI job if a new build is slower than the old one, or has a p99 above 5 ms:
+    ringbolt-bench compare --strict --earlier old/ringbolt --ringbolt new/ringbolt --max-p99 5ms
 
   Show a saved report again, as Markdown for a colleague:
     ringbolt-bench report before.json --markdown
@@ -102,7 +105,7 @@ pub fn main() -> ExitCode {
     let matches = match flags::matches(&command(), words.clone()) {
         Ok(matches) => matches,
         Err(error) => {
-            let text = match why_removed(&error, &words) {
+            let text = match why_removed(&error, &words).or_else(|| misplaced(&error, &words)) {
                 Some(reason) => format!("error: {reason}\n"),
                 // The error may quote an unexpected argument, which could be a URL with a password.
                 None if error.use_stderr() && error.to_string().contains('@') => error.to_string(),
@@ -119,7 +122,10 @@ pub fn main() -> ExitCode {
             commands::workload::run(&workload, &parse(matches), compacts)
         }
         Command::Record(arguments) => record::run(&arguments),
-        Command::Compare(arguments) => compare::run(&arguments),
+        Command::Compare(arguments) => match compare::run(&arguments) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
         Command::Report(arguments) => commands::report::run(&arguments),
         Command::Diff(arguments) => return report::diff::run(&arguments),
         Command::Completion { shell } => print_completion(command(), shell),
@@ -144,6 +150,33 @@ fn why_removed(error: &clap::Error, words: &[OsString]) -> Option<String> {
     Some(format!(
         "{word} belongs to the project's own measures, which are not installed. In a checkout of \
          Ringbolt, run:\n  ./x measures {command}"
+    ))
+}
+
+/// Names the next step if `error` is about a flag that belongs to `compare` or to its workload.
+fn misplaced(error: &clap::Error, words: &[OsString]) -> Option<String> {
+    let flag = error.get(ContextKind::InvalidArg)?.to_string();
+    let name = flag.strip_prefix("--").filter(|_| error.kind() == ErrorKind::UnknownArgument)?;
+    let has_flag = |it: &&clap::Command| it.get_arguments().any(|it| it.get_long() == Some(name));
+    let is_typed = |it: &clap::Command| words.iter().any(|word| word == it.get_name());
+    let command = command();
+    let compare = command.find_subcommand("compare")?;
+    let typed = compare.get_subcommands().find(|workload| is_typed(workload));
+    if !is_typed(compare) {
+        let workload = typed.filter(|_| has_flag(&compare))?.get_name();
+        return Some(format!(
+            "{flag} is a flag of compare. For a running server, use:\n  ringbolt-bench compare \
+             --server NAME=ENDPOINTS {workload} ..."
+        ));
+    }
+    if has_flag(&compare) {
+        return Some(format!("{flag} needs a value"));
+    }
+    let owner = typed.map_or_else(|| compare.get_subcommands().find(has_flag), Some);
+    let workload = owner.filter(has_flag)?.get_name();
+    Some(format!(
+        "{flag} is a flag of a workload, and goes after its name:\n  ringbolt-bench compare ... \
+         {workload} {flag} ..."
     ))
 }
 
@@ -174,6 +207,24 @@ mod tests {
     #[test]
     fn reference_is_current() {
         reference::assert_current("ringbolt-bench.md", &reference::commands(command()));
+    }
+
+    #[test]
+    fn a_flag_in_the_wrong_place_is_shown_in_the_right_one() {
+        let advice = |line: &str| {
+            let words: Vec<OsString> = line.split(' ').map(Into::into).collect();
+            let error = flags::matches(&command(), words.clone()).expect_err("refused");
+            Some(misplaced(&error, &words)?.split_once("bench compare ")?.1.to_owned())
+        };
+        for (line, expected) in [
+            ("b compare --etcd e --nodes 5", Some("... kube --nodes ...")),
+            ("b compare --duration=1s range k", Some("... range --duration ...")),
+            ("b put --max-p99 5ms", Some("--server NAME=ENDPOINTS put ...")),
+            ("b compare put --nodes 5", None),
+            ("b put --other", None),
+        ] {
+            assert_eq!(advice(line).as_deref(), expected, "{line}");
+        }
     }
 
     #[test]

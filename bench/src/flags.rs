@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::ops::{RangeBounds, RangeInclusive};
 use std::time::Duration;
 
-use clap::{ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command};
 use ringbolt_connect::flags::subcommands_first;
 use ringbolt_connect::quantity::{self, size};
 
@@ -104,7 +104,44 @@ fn normalize(command: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
         }
         at += 1;
     }
-    subcommands_first(command, words)
+    let words = subcommands_first(command, words);
+    match words.get(1).and_then(|name| command.find_subcommand(name)) {
+        Some(parent) if parent.has_subcommands() => own_flags_first(parent, words),
+        _ => words,
+    }
+}
+
+/// Moves the flags of `compare` that follow its workload in front of it, so that a flag can be
+/// appended to any line. With clap's global flags, a later `--server` would drop the earlier ones.
+fn own_flags_first(parent: &Command, words: Vec<OsString>) -> Vec<OsString> {
+    fn find<'a>(command: &'a Command, word: &str) -> Option<&'a Arg> {
+        let name = word.strip_prefix("--")?.split('=').next();
+        command.get_arguments().find(|flag| flag.get_long() == name)
+    }
+    let mut words = words.into_iter();
+    let (mut front, mut back): (Vec<_>, Vec<_>) = (words.by_ref().take(2).collect(), Vec::new());
+    let mut workload = None;
+    while let Some(word) = words.next() {
+        let text = word.to_string_lossy().into_owned();
+        if text == "--" {
+            back.push(word);
+            break;
+        }
+        workload = workload.or_else(|| parent.find_subcommand(&word));
+        let own = find(parent, &text);
+        let flag = own.or_else(|| find(workload?, &text));
+        let needs_value = |flag: &Arg| {
+            let is_optional = flag.get_num_args().is_some_and(|count| count.min_values() == 0);
+            flag.get_action().takes_values() && !is_optional && !text.contains('=')
+        };
+        let value = flag.filter(|flag| needs_value(flag)).and_then(|_| words.next());
+        // A flag that lacks its value stays last, where it cannot swallow the workload.
+        let is_whole = |flag: &Arg| value.is_some() || !needs_value(flag);
+        let is_moved = own.is_some_and(|flag| !flag.is_global_set() && is_whole(flag));
+        let side = if workload.is_none() || is_moved { &mut front } else { &mut back };
+        side.extend([word].into_iter().chain(value));
+    }
+    front.into_iter().chain(back).chain(words).collect()
 }
 
 #[cfg(test)]
@@ -130,6 +167,13 @@ mod tests {
         assert_eq!(of("b --json put put"), "b put --json put");
         assert_eq!(of("b --json --sample=true put"), "b put --json --sample");
         assert_eq!(of("b --help"), "b --help");
+        assert_eq!(
+            of("b compare --server a=x --etcd put put --rate 5 --server b=y --strict --rounds=7"),
+            "b compare --server a=x --etcd put --server b=y --strict --rounds=7 put --rate 5"
+        );
+        for line in ["b compare script -- x --rounds 7", "b compare put --json f --rounds"] {
+            assert_eq!(of(line), line);
+        }
     }
 
     #[test]

@@ -51,9 +51,7 @@ pub use report::plot::{Axis, Line, LineChart, Style, WIDTH};
 pub use report::rounds::{Cell, Spread};
 pub use report::text::{latency, list, quantity, significant, with_time_unit, wrap};
 pub use report::{Options as ReportOptions, check_plot, notes_table, summarize, write_plot};
-pub use rounds::{
-    Contest, Options as RoundsOptions, Rounds, Turn, UNEQUAL_RATES_NOTE, program, start_cluster,
-};
+pub use rounds::{Contest, Options as RoundsOptions, Rounds, Turn, UNEQUAL_RATES_NOTE, program};
 pub use server::cluster::{Cluster, Layout, Leader, Members};
 pub use server::cpu::{CpuTicks, Stopwatch, Used};
 pub use server::product::{Fsync, Product};

@@ -83,6 +83,15 @@ pub const WATCH_PUTS_AHEAD_MAX: usize = 100_000;
 /// The default comparison begins no round that would end after this time. The rest of its minute is
 /// for a round that is slower than the earlier ones.
 pub const DEFAULT_COMPARISON_TIME_MAX: Duration = Duration::from_secs(54);
+/// A gate passes after this many rounds at the earliest. Fewer say too little about the noise.
+pub const GATE_ROUNDS_MIN: usize = 8;
+/// A gate confirms a failure for this many rounds. It looks at its result after every round, and
+/// most false alarms would come from the first of these looks.
+pub const GATE_FAILING_ROUNDS_MIN: usize = 16;
+/// The most rounds of a gate, unless `--rounds` says otherwise.
+pub const GATE_ROUNDS_DEFAULT: usize = 60;
+/// The probes are repeated after a round only if this time has passed since the last ones.
+pub const PROBE_INTERVAL_MIN: Duration = Duration::from_secs(20);
 /// The time limit of one probe of the raw disk or socket latency. A slow disk reaches it.
 pub const PROBE_TIME_MAX: Duration = Duration::from_secs(2);
 /// A comparison warns that the machine's speed has changed if the highest median latency of a

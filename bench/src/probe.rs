@@ -13,7 +13,7 @@ use hdrhistogram::Histogram;
 
 use crate::driver::{Estimate, PreciseTimers};
 use crate::limits::{LATENCY_US_MAX, PROBE_DRIFT_MAX, PROBE_DRIFT_US_MIN, PROBE_TIME_MAX};
-use crate::report::model::{PACED_ECHO, Probe};
+use crate::report::model::{PACED_TCP_ECHO, PACED_UNIX_ECHO, Probe};
 
 const BLOCK: usize = 4096;
 const FILE_BLOCKS: u64 = 1024;
@@ -26,11 +26,12 @@ const O_DSYNC: u32 = rustix::fs::OFlags::DSYNC.bits();
 
 /// The names of the probes of [`measure_all`]. The third exposes a host that throttles CPU and disk
 /// when both are used together.
-pub const NAMES: [&str; 4] = [
+pub const NAMES: [&str; 5] = [
     "durable 4 KiB write",
     "Unix socket round trip",
     "round trip with a durable write",
-    PACED_ECHO,
+    PACED_TCP_ECHO,
+    PACED_UNIX_ECHO,
 ];
 
 /// Returns the expected time of [`measure_all`]. The two probes of the disk may use all their time.
@@ -39,13 +40,17 @@ pub fn estimate(has_disk: bool) -> Estimate {
     Estimate::exactly(ECHO_INTERVAL * ECHOES) + disk
 }
 
-/// Appends one measurement of each probe, or only of the paced echo if there is no `directory` on
-/// the servers' disk. After an error it has those that succeeded.
-pub fn measure_all(directory: Option<&Path>, probes: &mut Vec<Probe>) -> io::Result<()> {
+/// Appends one measurement of the named paced `echoes`, and of the other probes if there is a
+/// `directory` on the servers' disk. After an error it has those that succeeded.
+pub fn measure_all(
+    directory: Option<&Path>,
+    echoes: &[&'static str],
+    probes: &mut Vec<Probe>,
+) -> io::Result<()> {
     let mut outcome = Ok(());
     let local = directory.map(|it| [durable_writes(it), ping_pong(), durable_ping_pong(it)]);
     let results = NAMES.into_iter().zip(local.into_iter().flatten());
-    for (name, result) in results.chain([(PACED_ECHO, paced_echo())]) {
+    for (name, result) in results.chain(echoes.iter().map(|name| (*name, paced_echo(name)))) {
         match result {
             Ok(latency_us) => probes.push(Probe { name: name.to_owned(), latency_us }),
             Err(error) => {
@@ -65,7 +70,7 @@ pub fn drift_warnings(probes: &[Probe]) -> Vec<String> {
         (high > low * PROBE_DRIFT_MAX && high - low >= PROBE_DRIFT_US_MIN).then(|| {
             format!(
                 "the median of the probe \"{name}\" varied from {low} to {high} µs: this \
-                 machine's speed changed, so stop other work or run more rounds"
+                 machine's speed changed, so stop other work or raise --rounds"
             )
         })
     };
@@ -153,13 +158,16 @@ pub fn durable_ping_pong(directory: &Path) -> io::Result<Histogram<u64>> {
     ping(UnixStream::pair()?, WRITES, None, move || file.write())
 }
 
-/// Measures round trips over loopback TCP as a load at a set rate does. Both threads sleep between
-/// two calls, so each call includes two wake-ups that back-to-back round trips do not have.
-fn paced_echo() -> io::Result<Histogram<u64>> {
+/// Measures local round trips as a load at a set rate does. Both threads sleep between two calls,
+/// so each call includes two wake-ups that back-to-back round trips do not have.
+fn paced_echo(name: &str) -> io::Result<Histogram<u64>> {
+    let _timers = PreciseTimers::begin();
+    if name == PACED_UNIX_ECHO {
+        return ping(UnixStream::pair()?, ECHOES, Some(ECHO_INTERVAL), || Ok(()));
+    }
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let (client, (server, _)) = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?);
     client.set_read_timeout(Some(PROBE_TIME_MAX))?;
-    let _timers = PreciseTimers::begin();
     ping((client, server), ECHOES, Some(ECHO_INTERVAL), || Ok(()))
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ringbolt_bench::{
     Contest, Fsync, Product, Profile, Rounds, Run, Turn, catch_interrupts, interrupted,
-    start_cluster, sync_file_system,
+    sync_file_system,
 };
 
 use crate::interrupt::killing_servers_on_interrupt;
@@ -25,7 +25,7 @@ pub fn run(options: &Options) -> io::Result<()> {
     catch_interrupts()?;
     let rounds = Rounds::prepare(&options.common, true)?;
     let contests: Vec<_> = measures.iter().map(|it| contest(options, &rounds, it)).collect();
-    let (mut report, outcome) = killing_servers_on_interrupt(|| rounds.run(&contests));
+    let (mut report, outcome) = killing_servers_on_interrupt(|| rounds.run(&contests))?;
     results::complete(&mut report, &measures, options.values);
     options.report.publish(&report).and(outcome)?;
     match report.targets.iter().filter(|target| !target.is_met).count() {
@@ -90,7 +90,7 @@ fn take(
 
     sync_file_system(directory)?;
     let device_at_start = Counters::of(directory);
-    let (cluster, leader) = start_cluster(layout)?;
+    let (cluster, leader) = rounds.start(layout, product.program())?;
     let version = cluster.members[leader.index].version();
     let stalls = &rounds.stalls;
     let mut subject = Subject { options, stalls, directory, device_at_start, cluster, leader };

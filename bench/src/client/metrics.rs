@@ -37,6 +37,11 @@ impl Metrics {
         })
     }
 
+    /// Returns true if the name of any metric begins in this way.
+    pub fn has_prefix(&self, prefix: &str) -> bool {
+        self.0.iter().any(|sample| sample.metric.starts_with(prefix))
+    }
+
     fn named(&self, name: &str) -> impl Iterator<Item = &Sample> {
         self.0.iter().filter(move |sample| sample.metric == name)
     }

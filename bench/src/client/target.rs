@@ -11,14 +11,17 @@ use ringbolt_connect::text::printable;
 use ringbolt_proto::etcdserverpb::{
     AuthenticateRequest, MemberListRequest, MemberListResponse, StatusRequest, StatusResponse,
 };
+use ringbolt_proto::ringboltpb::{TopRequest, TopResponse};
 
 use super::{
     Connection, Endpoint, Metrics, Purpose, Token, clusters, http_get, log_in, method, refusal,
 };
 use crate::flags;
-use crate::limits::{DIAL_TIME_DEFAULT, STALL_TIME_DEFAULT};
-use crate::report::model::Run;
+use crate::limits::{DIAL_TIME_DEFAULT, METRICS_TIME_MAX, STALL_TIME_DEFAULT};
+use crate::report::model::{Run, UNIX_SOCKET};
+use crate::report::rounds::distinct;
 
+const TOP: &str = "/ringboltpb.Activity/Top";
 const TOOL: Tool = Tool { sends_pings: false, prefers_inline_password: true };
 
 /// The flags that say where and how to connect.
@@ -236,6 +239,17 @@ impl Target {
         self.endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",")
     }
 
+    /// Returns the kind of the endpoints, such as "TCP", as a report names it.
+    pub fn transport(&self) -> String {
+        let kind = |endpoint: &Endpoint| match endpoint {
+            Endpoint::Tcp(_) => "TCP".to_owned(),
+            Endpoint::Tls(..) => "TLS".to_owned(),
+            Endpoint::Unix(_) => UNIX_SOCKET.to_owned(),
+            Endpoint::UnixTls(..) => format!("{UNIX_SOCKET} with TLS"),
+        };
+        distinct(self.endpoints.iter().map(kind)).join(" and ")
+    }
+
     /// Returns the endpoint of the connection with this number.
     pub fn endpoint(&self, index: usize) -> &Endpoint {
         &self.endpoints[index % self.endpoints.len()]
@@ -284,5 +298,14 @@ impl Target {
     /// Asks [`Target::endpoint`] for its status.
     pub fn status(&self, index: usize) -> io::Result<StatusResponse> {
         self.connect(index)?.request(method::STATUS, &StatusRequest::default())
+    }
+
+    /// Takes the first response of the first endpoint and hangs up, because a member counts all
+    /// calls while `Top` is open.
+    pub fn top(&self) -> io::Result<TopResponse> {
+        let mut connection = self.connect(0)?;
+        connection.set_read_timeout(METRICS_TIME_MAX)?;
+        connection.stream_responses();
+        connection.request(TOP, &TopRequest { interval_ms: 1000, depth: 1 })
     }
 }

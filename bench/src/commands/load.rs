@@ -14,7 +14,7 @@ use crate::limits::RESPONSE_S_MAX;
 use crate::load::kubernetes::{self, Background};
 use crate::load::workload::{KEYS, Workload, key};
 use crate::load::{Load, Shape};
-use crate::report::model::{ONLY_MISSES, Report, Run, SOME_MISSES};
+use crate::report::model::{ONLY_MISSES, Report, Run, SOME_MISSES, TRANSPORT};
 use crate::values::{self, Kind};
 use crate::{flags, report};
 
@@ -120,7 +120,8 @@ fn send(
     let mut run = results.into_run(background);
     run.operations[0].name = arguments.name();
     run.warnings.extend(misses);
-    let parameters = arguments.parameters(shape).collect();
+    let transport = (TRANSPORT.to_owned(), target.only(endpoint).transport());
+    let parameters = arguments.parameters(shape).chain([transport]).collect();
     Ok((
         Run { server: endpoint.to_string(), version, workload: "load".into(), parameters, ..run },
         lines,

@@ -4,7 +4,7 @@ use std::iter::Sum;
 use std::ops::Add;
 use std::time::Duration;
 
-use super::float;
+use super::{float, whole};
 
 /// Work that is certain to be shorter than this is not announced.
 const ANNOUNCED_S_MIN: f64 = 10.0;
@@ -68,6 +68,11 @@ impl Estimate {
     pub fn repeated(self, fewest: usize, most: usize) -> Estimate {
         let most_s = if most == 0 { 0.0 } else { self.most_s * most as f64 };
         Estimate { least_s: self.least_s * fewest as f64, most_s }
+    }
+
+    /// Returns how often `period` passes in the shortest expected time.
+    pub fn periods(self, period: Duration) -> usize {
+        usize::try_from(whole(self.least_s / period.as_secs_f64())).unwrap_or(usize::MAX)
     }
 
     /// Says on standard error how long `subject` should take, unless it is short.

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use prometheus_parse::Labels;
 
 use super::{float, whole};
-use crate::client::{Metrics, Target};
+use crate::client::{Identity, Metrics, Target};
 use crate::limits::METRICS_TIME_MAX;
 use crate::report::model::Stage;
 
@@ -30,13 +30,11 @@ struct Totals {
 /// Returns the first endpoint's version. A server may lack the call, or refuse it to this user.
 pub fn version(target: &Target) -> Option<String> {
     let api = target.status(0).ok()?.version;
-    Some(release(target).map_or(api.clone(), |release| format!("Ringbolt {release}, API {api}")))
-}
-
-/// The release that the first endpoint runs, if it is a Ringbolt that tells.
-fn release(target: &Target) -> Option<String> {
-    let metrics = target.metrics(target.endpoint(0), METRICS_TIME_MAX).ok()?;
-    Some(metrics.numbers("ringbolt_build_info").next()?.0.get("version")?.to_owned())
+    Some(match Identity::of(target) {
+        Identity::Ringbolt(Some(release)) => format!("Ringbolt {release}, API {api}"),
+        Identity::Ringbolt(None) => format!("Ringbolt, API {api}"),
+        Identity::Other | Identity::Unknown => api,
+    })
 }
 
 impl Stages {

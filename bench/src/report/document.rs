@@ -9,6 +9,7 @@ use hdrhistogram::serialization::{Deserializer, Serializer, V2DeflateSerializer}
 use serde::{Deserialize, Serialize};
 
 use super::context::{self, Context};
+use super::gate::Gate;
 use super::model::{self, Failures, Figure, Interval, Report, Stage, Step, Target};
 use super::rounds::{self, Row, Spread};
 use super::verdict;
@@ -31,6 +32,9 @@ pub struct Document {
     /// The conclusion, in one to three sentences.
     #[serde(skip_deserializing)]
     pub verdict: String,
+    /// The rule and the result of `compare --strict`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub gate: Option<Gate>,
     #[serde(flatten, skip_deserializing)]
     headline: Headline,
     /// The warnings about the whole report.
@@ -150,6 +154,7 @@ impl Document {
             format_version: FORMAT_VERSION,
             context,
             verdict: String::new(),
+            gate: report.gate.map(Gate::new),
             headline: Headline::default(),
             report_warnings: messages(&report.warnings),
             report_error: report.error.as_deref().map(context::message),
@@ -167,6 +172,7 @@ impl Document {
         self.headline = self.runs.first().map(Headline::new).unwrap_or_default();
         self.headline.warnings.extend(self.report_warnings.iter().cloned());
         self.summary = rounds::summarize(&self.runs);
+        self.gate = self.gate.as_ref().map(|gate| Gate::judge(gate.rule, &self));
         self.verdict = verdict::of(&self);
         self
     }

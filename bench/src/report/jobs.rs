@@ -117,8 +117,8 @@ pub fn conclusion(all: &[Series]) -> Option<String> {
     (!judged.is_empty()).then(|| match (missed.as_str(), unchecked.as_str()) {
         ("", "") => "meets its targets in every job".to_owned(),
         ("", jobs) => format!(
-            "misses none of the checked targets, but the p99 of {jobs} is only checked with \
-             --earlier"
+            "misses none of the checked targets, but the p99 of {jobs} is only checked by \
+             compare --earlier"
         ),
         (jobs, _) => format!("misses a target in {jobs}"),
     })
@@ -228,8 +228,8 @@ mod tests {
         let ours = || run("R", [40.0, 150.0, 0.0, 1.0]);
         assert_eq!(
             says(vec![ours()]),
-            "misses none of the checked targets, but the p99 of \"delete\" is only checked with \
-             --earlier"
+            "misses none of the checked targets, but the p99 of \"delete\" is only checked by \
+             compare --earlier"
         );
         let earlier = |p99| run("earlier R", [p99, 100.0, 0.0, 1.0]);
         assert_eq!(says(vec![earlier(100.0), ours()]), "meets its targets in every job");

@@ -3,14 +3,15 @@
 //! The workloads fill the `model`. A `document` is its summary, with the `context` of the command,
 //! the medians and ratios over the `rounds`, and a `verdict`; it is also the format of `--json`. A
 //! `page` of `tables` is made from the document, and is shown by `terminal`, by `markdown` and,
-//! with the `plot`s, by `html`. `jobs` has the tables of the workload `tail`, and `diff` compares
-//! two `saved` documents.
+//! with the `plot`s, by `html`. `jobs` has the tables of the workload `tail`, `diff` compares two
+//! `saved` documents, and the `gate` judges the servers of one document.
 
 mod context;
 mod csv;
 pub mod diff;
 mod document;
 mod files;
+pub mod gate;
 mod hgrm;
 mod histogram;
 mod html;
@@ -24,6 +25,7 @@ mod page;
 pub mod plot;
 pub mod rounds;
 pub mod saved;
+mod setting;
 mod tables;
 mod terminal;
 #[cfg(test)]
@@ -243,6 +245,12 @@ pub fn notes_table(notes: &[(String, String)]) -> String {
 /// Returns the medians and ratios of the runs, as a report has them.
 pub fn summarize(runs: &[model::Run]) -> Vec<rounds::Row> {
     rounds::summarize(&runs.iter().map(document::Run::new).collect::<Vec<_>>())
+}
+
+/// Returns the result of the report's gate, if it has one.
+pub fn decide(report: &Report) -> Option<gate::Decision> {
+    report.gate?;
+    Some(Document::new(report, Context::default()).gate?.result)
 }
 
 fn cannot_write(flag: &str, path: &Path, error: &io::Error) -> io::Error {

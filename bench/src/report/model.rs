@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use hdrhistogram::Histogram;
 use serde::{Deserialize, Serialize};
 
+use super::gate::Rule;
+
 /// The figure of the cores that the members of a cluster used.
 pub const SERVER_CPU: &str = "server CPU";
 /// The figure of the thread that used the most CPU time, in any member.
@@ -13,8 +15,14 @@ pub const BUSIEST: &str = "busiest thread";
 pub const IDLE_CPU: &str = "idle CPU of the machine";
 /// The figure of a server's memory.
 pub const PEAK_RSS: &str = "peak RSS of a member";
-/// The probe that is the floor of every latency at a set rate.
-pub const PACED_ECHO: &str = "paced TCP echo";
+/// The probe that is the floor of every latency at a set rate over TCP.
+pub const PACED_TCP_ECHO: &str = "paced TCP echo";
+/// The same floor for a Unix socket.
+pub const PACED_UNIX_ECHO: &str = "paced Unix socket echo";
+/// The parameter that says how the client has reached the server.
+pub const TRANSPORT: &str = "transport";
+/// One value of [`TRANSPORT`].
+pub const UNIX_SOCKET: &str = "Unix socket";
 /// The beginning of the warning about a client without idle time.
 pub const CLIENT_SATURATED: &str = "the client is the bottleneck";
 /// The beginning of the warning about a client that could not keep its schedule.
@@ -34,7 +42,7 @@ pub const BUSIEST_NOTE: &str = "the busiest thread bounds only Ringbolt's rate: 
 pub struct Report {
     /// One run per server and round, in the order in which they ran.
     pub runs: Vec<Run>,
-    /// The raw disk and socket latencies of this machine, before and after each round.
+    /// The raw disk and socket latencies of this machine, before, between and after the rounds.
     pub probes: Vec<Probe>,
     /// What a reader must know about the whole report, such as a server that was left out.
     pub warnings: Vec<String>,
@@ -42,6 +50,8 @@ pub struct Report {
     pub error: Option<String>,
     /// Ringbolt's targets for the figures.
     pub targets: Vec<Target>,
+    /// What `compare --strict` demands of the servers.
+    pub gate: Option<Rule>,
 }
 
 /// A target of Ringbolt, and how it was met.
@@ -194,6 +204,11 @@ pub struct Probe {
     pub name: String,
     /// The latencies.
     pub latency_us: Histogram<u64>,
+}
+
+/// Returns the name of the paced echo that is the floor for a value of [`TRANSPORT`].
+pub fn paced_echo(transport: &str) -> &'static str {
+    if transport.starts_with(UNIX_SOCKET) { PACED_UNIX_ECHO } else { PACED_TCP_ECHO }
 }
 
 impl Figure {

@@ -23,6 +23,8 @@ const ASSUMED_DEVIATION: f64 = 0.15;
 const DRIFT_DEVIATION: f64 = 0.05;
 /// The standard deviation of a normal distribution, in median absolute deviations.
 const DEVIATION_PER_MAD: f64 = 1.4826;
+/// One in this many values is left out at each end of a trimmed mean.
+const TRIMMED_ONE_IN: usize = 5;
 
 /// The uncertainty of the logarithm of a value.
 #[derive(Clone, Copy)]
@@ -46,6 +48,24 @@ impl Noise {
         let logs: Vec<f64> = values.iter().map(|value| value.ln()).collect();
         let count = logs.len() as f64;
         Noise { variance: variance(&logs) / count, freedom: count - 1.0, source: "rounds" }
+    }
+
+    /// Returns the 95 % confidence interval of the trimmed geometric mean of two or more positive
+    /// values, by Tukey and McLaughlin. A stall of the machine can make one round's p99 a hundred
+    /// times higher, and would otherwise outweigh all other rounds.
+    pub fn trimmed_interval(values: &[f64]) -> Option<(f64, f64)> {
+        if values.len() < 2 || !values.iter().all(|value| value.is_finite() && *value > 0.0) {
+            return None;
+        }
+        let mut logs: Vec<f64> = values.iter().map(|value| value.ln()).collect();
+        logs.sort_by(f64::total_cmp);
+        let cut = logs.len() / TRIMMED_ONE_IN;
+        let kept = &logs[cut..logs.len() - cut];
+        let (lowest, highest, count) = (kept[0], kept[kept.len() - 1], kept.len() as f64);
+        let winsorized: Vec<f64> = logs.iter().map(|log| log.clamp(lowest, highest)).collect();
+        let variance = variance(&winsorized) * logs.len() as f64 / count.powi(2);
+        let (mean, margin) = (kept.iter().sum::<f64>() / count, margin(variance, count - 1.0));
+        Some(((mean - margin).exp(), (mean + margin).exp()))
     }
 
     /// Returns the noise of a measure in a single run, or the reason why there is no estimate.
@@ -84,9 +104,7 @@ impl Noise {
         let variance = self.variance + other.variance;
         let share = |noise: Noise| (noise.variance / variance).powi(2) / noise.freedom;
         let freedom = 1.0 / (share(self) + share(other));
-        // Values that do not vary have no degrees of freedom, and no uncertainty.
-        let t = student(freedom).map_or(0.0, |it| it.inverse_cdf(1.0 - CHANCE_MAX / 2.0));
-        (t * variance.sqrt()).exp()
+        margin(variance, freedom).exp()
     }
 }
 
@@ -100,9 +118,16 @@ pub fn chance(ratios: &[f64]) -> f64 {
     student(freedom).zip(t).map_or(1.0, |(student, t)| 2.0 * student.sf(t))
 }
 
-/// Returns true if so many samples are enough for a quantile.
-pub fn has_tail(samples: f64, quantile: f64) -> bool {
-    (samples * (1.0 - quantile)).round() >= TAIL_SAMPLES_MIN
+/// Returns the fewest samples with which a quantile is judged.
+pub fn samples_min(quantile: f64) -> f64 {
+    (TAIL_SAMPLES_MIN / (1.0 - quantile)).round()
+}
+
+/// Returns half the width of a 95 % confidence interval.
+fn margin(variance: f64, freedom: f64) -> f64 {
+    // Values that do not vary have no degrees of freedom, and no uncertainty.
+    let t = student(freedom).map_or(0.0, |it| it.inverse_cdf(1.0 - CHANCE_MAX / 2.0));
+    t * variance.sqrt()
 }
 
 fn student(freedom: f64) -> Option<StudentsT> {
@@ -133,6 +158,18 @@ mod tests {
             assert!((factor.ln() - t).abs() < 1e-3, "{freedom}: {}", factor.ln());
         }
         assert_eq!(steady.factor(steady), 1.0);
+    }
+
+    #[test]
+    fn a_trimmed_interval_does_not_depend_on_the_size_of_an_outlier() {
+        // The winsorized logarithms are 1, 1, 2, 3, 3. So the standard error is √5 ÷ 3, with two
+        // degrees of freedom.
+        for outlier in [4.0, 40.0] {
+            let values = [0.0, 1.0, 2.0, 3.0, outlier].map(f64::exp);
+            let (low, high) = Noise::trimmed_interval(&values).expect("an interval");
+            assert!((low.ln() + 1.207).abs() < 1e-3 && (high.ln() - 5.207).abs() < 1e-3, "{low}");
+        }
+        assert_eq!([&[2.0][..], &[0.0, 1.0]].map(Noise::trimmed_interval), [None, None]);
     }
 
     #[test]

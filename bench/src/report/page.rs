@@ -2,12 +2,11 @@
 
 use super::document::{Document, Run};
 use super::histogram::Chart;
-use super::model::{BUSIEST_NOTE, PACED_ECHO};
+use super::model::{BUSIEST_NOTE, TRANSPORT, paced_echo};
 use super::names::Names;
 use super::rounds::{self, Row, Series, Spread, distinct, has_headline};
 use super::tables::{self, Table};
-use super::{jobs, notices, text};
-use crate::values::PARAMETER;
+use super::{jobs, notices, setting, text};
 
 /// The label of the servers' versions, which is the one fact that a summary shows.
 pub const VERSION: &str = "Server version";
@@ -54,7 +53,7 @@ impl Page {
         for all in Series::by_workload(&document.runs) {
             match document.only_run() {
                 Some(run) if has_headline(&all) && run.workload != jobs::WORKLOAD => {
-                    page.add_run(run, &all);
+                    page.add_run(run, &all, &names);
                 }
                 _ => page.add_rounds(document, &all, &names),
             }
@@ -67,7 +66,8 @@ impl Page {
             tables::notes("Other results", &document.notes),
             tables::errors(document, &names),
         ]);
-        page.notes.extend(missed_targets(document).into_iter().chain(floor_note(document)));
+        page.results.extend(document.gate.as_ref().map(|gate| gate.table(&names)));
+        page.notes.extend(missed_targets(document).into_iter().chain(floor_notes(document)));
         page.details.extend([tables::targets(document), tables::probes(document)]);
         let mut warnings = notices::repeated_warnings(document);
         warnings.extend(document.report_warnings.iter().find(|it| *it == BUSIEST_NOTE).cloned());
@@ -79,13 +79,15 @@ impl Page {
     }
 
     /// Adds the only run of a report. The steps are the result of a search.
-    fn add_run(&mut self, run: &Run, all: &[Series]) {
+    fn add_run(&mut self, run: &Run, all: &[Series], names: &Names) {
         let [operations, figures, steps] = tables::of_run(run);
-        let title = format!("Results{}", conditions(all));
+        let title = format!("Results{}", conditions(all, names));
         if run.steps.is_empty() {
             self.results.push(Table { title, ..operations });
         } else {
-            self.results.push(tables::deciding_steps(run));
+            let deciding = tables::deciding_steps(run);
+            let title = format!("{}, measured{}", deciding.title, setting::of(all, names));
+            self.results.push(Table { title, ..deciding });
             self.details.extend([steps, operations]);
         }
         self.details.push(figures);
@@ -93,7 +95,10 @@ impl Page {
         let stages = all.iter().flat_map(tables::stage_medians);
         let stages: Vec<String> = stages.filter(|(_, mean, _)| *mean > 0.0).map(stage).collect();
         if !stages.is_empty() {
-            self.notes.push(format!("Mean time in the server: {}", stages.join(", ")));
+            let outside = all.iter().find_map(tables::outside_the_server);
+            let outside = outside.map(|us| format!("; outside it: {}", text::latency(us)));
+            let (stages, outside) = (stages.join(", "), outside.unwrap_or_default());
+            self.notes.push(format!("Mean time in the server: {stages}{outside}"));
         }
     }
 
@@ -112,7 +117,7 @@ impl Page {
                 format!("Medians of the {fewest} to {most} rounds that each server completed")
             }
             Some((_, count)) => format!("Medians of {}", text::count(count, "round")),
-        } + &conditions(all);
+        } + &conditions(all, names);
         if workload == jobs::WORKLOAD {
             return self.add_jobs(all, names, compare(&title, &jobs::main_rows(&rows)));
         }
@@ -133,7 +138,8 @@ impl Page {
 
     /// Adds the workload `tail`. `compared` has the servers side by side.
     fn add_jobs(&mut self, all: &[Series], names: &Names, compared: Vec<Table>) {
-        let latencies = jobs::latencies(all, names);
+        let mut latencies = jobs::latencies(all, names);
+        latencies.title += &format!(", measured{}", setting::of(all, names));
         // If a server has no complete run, show the table of latencies instead of the comparison,
         // because it also has the runs that ended early.
         if all.len() > 1 && all.iter().all(|series| !series.complete().is_empty()) {
@@ -169,7 +175,9 @@ fn facts(document: &Document, names: &Names) -> Vec<(String, String)> {
     let version = |run: &Run| {
         let (product, version) = (names.product(&run.server), run.version.clone()?);
         let is_clear = names.all().len() == 1 || version.starts_with(&product);
-        Some(if is_clear { version } else { format!("{product} {version}") })
+        let is_bare = version.starts_with(|first: char| first.is_ascii_digit());
+        let separator = if is_bare { "" } else { ":" };
+        Some(if is_clear { version } else { format!("{product}{separator} {version}") })
     };
     let context = &document.context;
     let all = [
@@ -183,8 +191,8 @@ fn facts(document: &Document, names: &Names) -> Vec<(String, String)> {
     known.map(|(label, value)| (label.to_owned(), value)).collect()
 }
 
-/// Returns the end of a title, such as ", measured for 10.0 s at 500/s; values: random".
-fn conditions(all: &[Series]) -> String {
+/// Returns the end of a title, such as ", measured for 10.0 s at 500/s over TCP".
+fn conditions(all: &[Series], names: &Names) -> String {
     let mut words = String::new();
     let Some(first) = all.iter().find(|it| !it.complete().is_empty()).or(all.first()) else {
         return words;
@@ -196,8 +204,7 @@ fn conditions(all: &[Series]) -> String {
         }
         words += &format!(" {}", first.load());
     }
-    words.extend(first.parameter(PARAMETER).map(|kind| format!("; {PARAMETER}: {kind}")));
-    words
+    words + &setting::of(all, names)
 }
 
 fn missed_targets(document: &Document) -> Option<String> {
@@ -211,12 +218,15 @@ fn missed_targets(document: &Document) -> Option<String> {
 }
 
 /// Returns the latency that the machine and the client add to every request of a set load.
-fn floor_note(document: &Document) -> Option<String> {
-    let echo = document.probes.iter().find(|probe| probe.name == PACED_ECHO)?;
-    let [p50, p99] = [echo.p50_us?, echo.p99_us?].map(|spread| text::latency(spread.median));
-    let is_paced = Series::all(&document.runs).iter().any(Series::has_set_load);
-    is_paced
-        .then(|| format!("Without a server, a {PACED_ECHO} has a p50 of {p50} and a p99 of {p99}."))
+fn floor_notes(document: &Document) -> Vec<String> {
+    let note = |name: &str| {
+        let echo = document.probes.iter().find(|probe| probe.name == name)?;
+        let [p50, p99] = [echo.p50_us?, echo.p99_us?].map(|spread| text::latency(spread.median));
+        Some(format!("Without a server, a {name} has a p50 of {p50} and a p99 of {p99}."))
+    };
+    let paced = Series::all(&document.runs).into_iter().filter(Series::has_set_load);
+    let echoes = paced.map(|series| paced_echo(&series.parameter(TRANSPORT).unwrap_or_default()));
+    distinct(echoes).into_iter().filter_map(note).collect()
 }
 
 /// Returns what a reader must know to compare the results of searches.

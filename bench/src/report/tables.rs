@@ -11,6 +11,8 @@ use super::text::{self, MICROSECONDS, NONE};
 
 /// The number of loads that a summary shows on each side of the result of a search.
 const NEAR_STEPS_MAX: usize = 3;
+/// The server's stages describe a run's requests if at most one in so many is another's.
+const OTHER_REQUESTS_ONE_IN: u64 = 20;
 
 /// A table of unescaped text.
 pub struct Table {
@@ -126,6 +128,20 @@ pub fn stage_medians<'a>(series: &Series<'a>) -> Vec<(&'a str, f64, f64)> {
     distinct(all().map(|stage| stage.name.as_str())).into_iter().filter_map(medians).collect()
 }
 
+/// Returns the median over the rounds of what the client's mean latency has beyond the server's
+/// stages. There is none unless the stages have counted the same requests as the client.
+pub fn outside_the_server(series: &Series) -> Option<f64> {
+    let outside = |run: &Run| {
+        let [operation] = &run.operations[..] else { return None };
+        let difference = run.stages.first()?.count.abs_diff(operation.requests);
+        let inside: f64 = run.stages.iter().map(|stage| stage.mean_us).sum();
+        let outside = operation.latency_us.mean? - inside;
+        (difference <= operation.requests / OTHER_REQUESTS_ONE_IN && outside > 0.0)
+            .then_some(outside)
+    };
+    Spread::of(series.best_available().into_iter().filter_map(outside)).map(|it| it.median)
+}
+
 /// Returns the time that requests spent in each stage of a server.
 pub fn stages(series: &Series, names: &Names) -> Table {
     let medians = stage_medians(series);
@@ -137,7 +153,10 @@ pub fn stages(series: &Series, names: &Names) -> Table {
         let p99 = if mean > 0.0 { p99 } else { 0.0 };
         vec![name.to_owned(), text::latency(mean), share, text::latency(p99)]
     };
-    Table::new(&title, &["stage", "mean", "share", "p99"], 1..4).with(medians.into_iter().map(row))
+    let outside = outside_the_server(series)
+        .map(|us| ["outside the server", &text::latency(us), NONE, NONE].map(Into::into).into());
+    let rows = medians.into_iter().map(row).chain(outside);
+    Table::new(&title, &["stage", "mean", "share", "p99"], 1..4).with(rows)
 }
 
 /// Returns the failures of each server in all its rounds, by operation and status.

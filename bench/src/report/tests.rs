@@ -102,7 +102,7 @@ fn ratios_are_paired_by_round_and_skip_runs_that_ended_early() {
     assert_eq!((ours.value.median, ours.value.count), (800.0, 3));
     assert_eq!(ours.ratio.map(|it| (it.median, it.count)), Some((4.0, 2)));
     let text = summary(&document);
-    for part in ["within the noise (2.0 to 8.0", "etcd, round 3 ended early"] {
+    for part in ["2.0 to 8.0 times higher", "within the noise", "etcd, round 3 ended early"] {
         assert!(text.contains(part), "{part} in {text}");
     }
 }
@@ -277,6 +277,46 @@ fn a_comparison_fits_one_screen_and_its_details_fit_its_width() {
             assert!(text.replace('\n', " ").trim_end().ends_with(&page.verdict), "{text}");
         }
     }
+}
+
+#[test]
+fn every_summary_and_plot_names_the_transport_and_the_data() {
+    let with = |servers: [(&str, &str); 2]| {
+        let data = [("values", "random"), ("val-size", "8"), ("key-space-size", "1")];
+        let run = |(server, transport)| {
+            let all = data.into_iter().chain([("rate", "500"), ("transport", transport)]);
+            let parameters = all.map(|(name, value)| (name.into(), value.into())).collect();
+            let stages = vec![Stage { name: "wal".into(), count: 9, mean_us: 5.0, p99_us: 9.0 }];
+            Run { parameters, stages, ..run(server, 0, 500, 1000) }
+        };
+        document(servers.map(run).into())
+    };
+    for (servers, transport) in [
+        ([("etcd", "Unix socket"), ("b", "Unix socket")], "a Unix socket"),
+        ([("etcd", "TCP"), ("b", "Unix socket")], "TCP (etcd) and a Unix socket (b)"),
+        ([("b, TCP", "TCP"), ("b, Unix socket", "Unix socket")], "TCP and a Unix socket"),
+    ] {
+        let (document, words) =
+            (with(servers), format!(" over {transport}; values: random, 8 B; keys: 1"));
+        assert!(Page::of(&document).results[0].title.ends_with(&words), "{words}");
+        let all = super::rounds::Series::all(&document.runs);
+        let bars = plot::bars::Bars::new(&document, &all);
+        let bars = [bars.results(), bars.stages().expect("stages")].map(|it| it.subtitle);
+        let curves = plot::curves::all(&document, &all).into_iter().map(|it| it.subtitle);
+        for subtitle in curves.chain(bars) {
+            assert!(subtitle.starts_with(&format!("Workload: put{words}. ")), "{subtitle}");
+        }
+    }
+}
+
+#[test]
+fn the_time_outside_the_server_needs_stages_of_the_same_requests() {
+    let note = |count| {
+        let stages = vec![Stage { name: "wal".into(), count, mean_us: 305.0, p99_us: 900.0 }];
+        Page::of(&document(vec![Run { stages, ..run("a", 0, 100, 1000) }])).notes.concat()
+    };
+    assert_eq!(note(1000), "Mean time in the server: wal 305 µs; outside it: 200 µs");
+    assert_eq!(note(2000), "Mean time in the server: wal 305 µs");
 }
 
 #[test]

@@ -107,6 +107,14 @@ pub fn ratio(ratio: f64) -> String {
     }
 }
 
+/// Formats a positive ratio as a change, such as "+12 %" or "×11".
+pub fn change(ratio: f64) -> String {
+    match (ratio - 1.0) * 100.0 {
+        900.0.. => format!("×{ratio:.0}"),
+        percent => format!("{percent:+.0} %"),
+    }
+}
+
 /// Formats a ratio with its range over the rounds, such as "3.3 times lower (3.1 to 3.6)".
 pub fn ratio_with_range(spread: Spread) -> String {
     let median = ratio(spread.median);

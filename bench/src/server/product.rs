@@ -3,6 +3,9 @@
 use std::fmt;
 use std::path::Path;
 
+use crate::client::Identity;
+use crate::report::model::UNIX_SOCKET;
+
 /// kine's default options for SQLite, without `_synchronous`. A DSN with options replaces them all.
 const SQLITE_OPTIONS: &str =
     "_journal_mode=WAL&_busy_timeout=30000&_txlock=immediate&_stmt_cache_size=20&cache=shared";
@@ -26,6 +29,14 @@ pub enum Fsync {
     Memory,
 }
 
+/// How the client reaches a server that is started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Transport {
+    Tcp,
+    Unix,
+    Tls,
+}
+
 impl Product {
     /// All products, in the order of reports.
     pub const ALL: [Product; 3] = [Product::Etcd, Product::Kine, Product::Ringbolt];
@@ -36,6 +47,23 @@ impl Product {
             Product::Etcd => "etcd",
             Product::Kine => "kine",
             Product::Ringbolt => "ringbolt",
+        }
+    }
+
+    /// Returns the one product that a server's name mentions, such as etcd in "etcd-3.7".
+    pub fn named_in(name: &str) -> Option<Product> {
+        let name = name.to_lowercase();
+        let words = || name.split(|character: char| !character.is_alphabetic());
+        let mut named = Product::ALL.into_iter().filter(|it| words().any(|w| w == it.program()));
+        named.next().filter(|_| named.next().is_none())
+    }
+
+    /// Returns words such as "is Ringbolt, not etcd" if a server is not this product.
+    pub fn mismatch(self, identity: &Identity) -> Option<String> {
+        match (self, identity) {
+            (Product::Ringbolt, Identity::Other) => Some("is not Ringbolt".to_owned()),
+            (Product::Ringbolt, _) | (_, Identity::Other | Identity::Unknown) => None,
+            (_, Identity::Ringbolt(_)) => Some(format!("is Ringbolt, not {self}")),
         }
     }
 
@@ -60,6 +88,16 @@ impl Product {
 impl fmt::Display for Product {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str(if *self == Product::Ringbolt { "Ringbolt" } else { self.program() })
+    }
+}
+
+impl fmt::Display for Transport {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self {
+            Transport::Tcp => "TCP",
+            Transport::Unix => UNIX_SOCKET,
+            Transport::Tls => "mutual TLS",
+        })
     }
 }
 

@@ -23,7 +23,7 @@ use crate::client::Target;
 use crate::driver::pacing::{self, Requests, Tag};
 use crate::driver::{Estimate, Keys, Pool, guard};
 use crate::kube;
-use crate::report::model::Run;
+use crate::report::model::{Run, TRANSPORT};
 use crate::server::shortage;
 use crate::tail;
 use crate::values::{self, Kind};
@@ -132,6 +132,9 @@ impl Workload {
         };
         if matches!(self, Workload::Range(_)) && target.is_own && status.is_ok() {
             run.parameters.insert(values::PARAMETER.to_owned(), Kind::Random.to_string());
+        }
+        if status.is_ok() {
+            run.parameters.insert(TRANSPORT.to_owned(), target.transport());
         }
         Run { server: target.label(), version, workload: name.to_owned(), ..run }
     }

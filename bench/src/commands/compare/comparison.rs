@@ -3,6 +3,7 @@
 use std::io;
 use std::os::unix::net::SocketAddr;
 use std::path::Path;
+use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,13 +12,14 @@ use super::options::{Arguments, Options};
 use super::plan::{Configuration, Plan};
 use super::running::{self, Running};
 use crate::driver::{Estimate, catch_interrupts, interrupted};
-use crate::limits::DEFAULT_COMPARISON_TIME_MAX;
+use crate::limits::{DEFAULT_COMPARISON_TIME_MAX, GATE_ROUNDS_MIN, PROBE_INTERVAL_MIN};
 use crate::probe;
-use crate::report::model::{BUSIEST_NOTE, Run};
-use crate::report::rounds::LOAD_PARAMETERS;
-use crate::rounds::{Contest, Rounds, Turn, UNEQUAL_RATES_NOTE, start_cluster, wait_for_ports};
+use crate::report::gate::Decision;
+use crate::report::model::{BUSIEST_NOTE, Run, TRANSPORT, paced_echo};
+use crate::report::rounds::{LOAD_PARAMETERS, distinct};
+use crate::rounds::{Contest, Rounds, Turn, UNEQUAL_RATES_NOTE, wait_for_ports};
 use crate::server::cluster::{Cluster, Layout, Leader};
-use crate::server::product::Product;
+use crate::server::product::{Product, Transport};
 use crate::server::{Profile, Server};
 use crate::workloads::Workload;
 
@@ -29,6 +31,11 @@ const DEFAULT_WORKLOAD: &str =
 /// The default workload if a server is already running, and so may have other clients. A run writes
 /// under 1 MB.
 const LIGHT_WORKLOAD: &str = "put --rate 500 --duration 5s --key-space-size 1000 --val-size 256";
+/// The default workload of a gate. Most of the noise is between runs, so many short runs decide
+/// sooner than a few long ones. Each still has the 1000 requests that a p99 needs.
+const GATE_WORKLOAD: &str = "put --rate 2000 --duration 500ms --key-space-size 1000 --val-size 256";
+/// The exit code of a gate whose result is too noisy to judge. `diff` uses 3 for something else.
+const EXIT_UNDECIDED: u8 = 4;
 /// The usual time to start and to remove a cluster.
 const START_TIME: Duration = Duration::from_secs(1);
 
@@ -39,15 +46,29 @@ struct Comparison<'a> {
     plan: &'a Plan,
     running: &'a [Running],
     rounds: &'a Rounds,
+    round_count: usize,
 }
 
 /// Runs all rounds and publishes the report, also after a failure or Ctrl-C.
-pub fn run(arguments: &Arguments) -> io::Result<()> {
+pub fn run(arguments: &Arguments) -> io::Result<ExitCode> {
     let options = &*arguments.options;
     options.report.check()?;
     catch_interrupts()?;
     let plan = &Plan::new(options)?;
-    let default = if options.running.is_empty() { DEFAULT_WORKLOAD } else { LIGHT_WORKLOAD };
+    let gate = options.strict.rule();
+    if gate.is_some_and(|it| !it.has_limit())
+        && plan.configurations.len() + options.running.len() < 2
+    {
+        return Err(io::Error::other(
+            "--strict has nothing to judge with one server; add a baseline with --earlier PATH, \
+             --etcd PATH or --server NAME=ENDPOINTS, or a limit such as --max-p99 5ms",
+        ));
+    }
+    let default = match gate {
+        Some(_) => GATE_WORKLOAD,
+        None if options.running.is_empty() => DEFAULT_WORKLOAD,
+        None => LIGHT_WORKLOAD,
+    };
     let workload = &options.workload.clone().map_or_else(|| Workload::parse(default), Ok)?;
     let mut warnings = plan.warnings.clone();
     let running = &running::connect(options, &mut warnings)?;
@@ -55,7 +76,12 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     // A user who lists further servers expects to wait longer.
     let is_short = arguments.is_default() && running.is_empty() && plan.configurations.len() <= 2;
     rounds.time_max = is_short.then_some(DEFAULT_COMPARISON_TIME_MAX);
-    let comparison = Comparison { options, workload, plan, running, rounds: &rounds };
+    rounds.gate = gate;
+    let started = plan.configurations.iter().map(|it| it.transport.to_string());
+    let transports = running.iter().map(|it| it.target.transport()).chain(started);
+    rounds.echoes = distinct(transports.map(|transport| paced_echo(&transport)));
+    let round_count = arguments.rounds();
+    let comparison = Comparison { options, workload, plan, running, rounds: &rounds, round_count };
     rounds.directory().map_or(Ok(()), |directory| comparison.check_place(directory))?;
     for warning in arguments.without_effect(&plan.products()) {
         eprintln!("warning: {warning}");
@@ -64,7 +90,7 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
         eprintln!("The workload is: {default}");
     }
     comparison.announce();
-    let (mut report, outcome) = rounds.run(&[comparison.contest()]);
+    let (mut report, outcome) = rounds.run(&[comparison.contest()])?;
     drop(rounds);
 
     report.warnings.splice(..0, warnings);
@@ -78,7 +104,12 @@ pub fn run(arguments: &Arguments) -> io::Result<()> {
     if !matches!(workload, Workload::Tail(_)) && report.runs.iter().any(is_unequal) {
         report.warnings.push(UNEQUAL_RATES_NOTE.to_owned());
     }
-    options.report.clone().with_verdict_first(is_short).publish(&report).and(outcome)
+    options.report.clone().with_verdict_first(is_short).publish(&report).and(outcome)?;
+    Ok(match crate::report::decide(&report) {
+        None | Some(Decision::Passed) => ExitCode::SUCCESS,
+        Some(Decision::Undecided) => ExitCode::from(EXIT_UNDECIDED),
+        Some(Decision::Failed) => ExitCode::FAILURE,
+    })
 }
 
 impl Comparison<'_> {
@@ -89,10 +120,10 @@ impl Comparison<'_> {
             wait_for_ports(&self.layout(*configuration, directory))?;
         }
         let path = directory.to_str().filter(|path| !path.contains(['?', '#', '%', ',']));
-        let cause = if path.is_none() && (options.unix || plan.products().contains(&Product::Kine))
-        {
+        let has_unix = options.transports().contains(&Transport::Unix);
+        let cause = if path.is_none() && (has_unix || plan.products().contains(&Product::Kine)) {
             "cannot be part of a URL; choose one in UTF-8 without ? # % and ,"
-        } else if options.unix && SocketAddr::from_pathname(directory.join("m.0/sock")).is_err() {
+        } else if has_unix && SocketAddr::from_pathname(directory.join("m.0/sock")).is_err() {
             "is too long for a Unix socket; choose a shorter one"
         } else {
             return Ok(());
@@ -108,11 +139,26 @@ impl Comparison<'_> {
             eprintln!("The baseline is {}, the first --server.", baseline.name);
         }
         let starts = Estimate::exactly(START_TIME).times(started);
-        let probes = probe::estimate(started > 0);
-        let round = self.workload.estimate().times(servers) + starts + probes;
+        let (most, is_gate) = (self.round_count, self.rounds.gate.is_some());
+        let fewest = if is_gate { most.min(GATE_ROUNDS_MIN) } else { most };
+        let rounds = (self.workload.estimate().times(servers) + starts).repeated(fewest, most);
+        let repeats = rounds.periods(PROBE_INTERVAL_MIN).min(most - 1);
+        let probes = probe::estimate(started > 0).times(repeats.saturating_add(2));
+        if fewest < most {
+            eprintln!(
+                "The gate stops as soon as its result is clear, after {fewest} to {most} rounds."
+            );
+        }
+        if is_gate && std::env::args_os().any(|word| word.as_encoded_bytes().starts_with(b"--p99"))
+        {
+            eprintln!(
+                "warning: --p99 starts a search, and the gate judges its result; to limit the p99 \
+                 at a set rate, use --max-p99 instead"
+            );
+        }
         match self.rounds.time_max {
             Some(_) => eprintln!("This comparison should take less than a minute."),
-            None => (probes + round.times(self.options.common.rounds)).announce("This comparison"),
+            None => (probes + rounds).announce("This comparison"),
         }
     }
 
@@ -142,14 +188,17 @@ impl Comparison<'_> {
             let baseline = first.clone().or(planned);
             turns.push(Turn { server: configuration.label(), baseline, attempt });
         }
-        Contest { name: self.workload.name(), rounds: self.options.common.rounds, turns }
+        Contest { name: self.workload.name(), rounds: self.round_count, turns }
     }
 
     /// Starts a cluster, runs the workload on it and removes it. Fails if it does not start.
     fn measure(&self, configuration: Configuration) -> io::Result<Run> {
         let directory = self.rounds.directory().expect("the plan starts servers");
-        let (cluster, leader) = start_cluster(self.layout(configuration, directory))?;
-        let endpoint = if self.options.unix { Server::unix } else { Server::tcp };
+        let flag =
+            if configuration.is_earlier { "earlier" } else { configuration.product.program() };
+        let (cluster, leader) = self.rounds.start(self.layout(configuration, directory), flag)?;
+        let is_unix = configuration.transport == Transport::Unix;
+        let endpoint = if is_unix { Server::unix } else { Server::tcp };
         let mut target = cluster.target(leader, endpoint);
         let meter = Arc::new(Meter::new(cluster, self.rounds.stalls.clone()));
         target.is_own = true;
@@ -160,12 +209,7 @@ impl Comparison<'_> {
         if !has_set_load(&run) {
             meter::mark_totals_neutral(&mut run);
         }
-        let transport = match self.options {
-            Options { tls: true, .. } => "mutual TLS",
-            Options { unix: true, .. } => "Unix socket",
-            _ => "TCP",
-        };
-        run.parameters.insert("transport".to_owned(), transport.to_owned());
+        run.parameters.insert(TRANSPORT.to_owned(), configuration.transport.to_string());
         if let Some(delay) = self.options.peer_delay {
             run.parameters.insert("peer-delay".to_owned(), format!("{delay:?}"));
         }
@@ -173,18 +217,18 @@ impl Comparison<'_> {
     }
 
     fn layout(&self, configuration: Configuration, directory: &Path) -> Layout {
-        let (Configuration { product, members, fsync, .. }, options) =
+        let (Configuration { product, members, fsync, transport, .. }, options) =
             (configuration, self.options);
         let profile = Profile {
             product,
             fsync,
-            has_unix_socket: options.unix,
+            has_unix_socket: transport == Transport::Unix,
             has_http_port: product == Product::Etcd && options.etcd_separate_http,
             peer_delay: options.peer_delay,
         };
         let binary = self.plan.program(configuration);
         let mut layout = options.common.layout(binary, directory, members, profile);
-        layout.has_tls = options.tls;
+        layout.has_tls = transport == Transport::Tls;
         layout.flags.extend_from_slice(options.flags_of(product));
         layout
     }

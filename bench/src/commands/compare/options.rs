@@ -7,17 +7,19 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command, FromArgMatches};
 
 use super::running::{self, Named};
+use super::strict;
 use crate::client::TargetOptions;
 use crate::flags;
+use crate::limits::GATE_ROUNDS_DEFAULT;
 use crate::report;
 use crate::rounds::{self, STARTED, check_server_flags};
 use crate::server::cluster::Members;
-use crate::server::product::{Fsync, Product};
+use crate::server::product::{Fsync, Product, Transport};
 use crate::workloads::Workload;
 
 /// The flags that set up the servers which `compare` starts.
-const START_FLAGS: [&str; 7] =
-    ["members", "peer-delay", "fsync", "member-directory", "port", "tls", "unix"];
+const START_FLAGS: [&str; 8] =
+    ["members", "peer-delay", "fsync", "member-directory", "port", "transport", "tls", "unix"];
 /// The connection flags that `--server` replaces.
 const ADDRESS_FLAGS: [&str; 3] = ["endpoints", "discovery-srv", "discovery-srv-name"];
 
@@ -69,16 +71,24 @@ pub struct Options {
     #[arg(long, value_name = "DURATION", value_parser = flags::positive_duration)]
     #[arg(help_heading = STARTED)]
     pub peer_delay: Option<Duration>,
-    /// Uses mutual TLS to clients and between members, with throwaway certificates.
+    /// How the client connects, separated by commas. tls is mutual TLS, also between members, with
+    /// throwaway certificates.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "LIST", default_value = "tcp")]
+    #[arg(conflicts_with_all = ["tls", "unix"], help_heading = STARTED)]
+    transport: Vec<Transport>,
+    /// Short for --transport tls.
     #[arg(long, help_heading = STARTED)]
-    pub tls: bool,
+    tls: bool,
+    /// Short for --transport unix.
+    #[arg(long, conflicts_with = "tls", help_heading = STARTED)]
+    unix: bool,
     /// Runs etcd with --listen-client-http-urls, at each client port + 8. It then serves gRPC over
     /// TLS with less CPU time than as kubeadm runs it.
     #[arg(long, help_heading = STARTED)]
     pub etcd_separate_http: bool,
-    /// Connects through Unix sockets instead of TCP.
-    #[arg(long, conflicts_with = "tls", help_heading = STARTED)]
-    pub unix: bool,
+    /// What the servers must achieve.
+    #[command(flatten)]
+    pub strict: strict::Options,
     /// The files to write.
     #[command(flatten)]
     pub report: report::Options,
@@ -93,7 +103,13 @@ pub struct Options {
 impl Arguments {
     /// Returns true if the line leaves the workload and the number of rounds to the defaults.
     pub fn is_default(&self) -> bool {
-        self.options.workload.is_none() && !self.has("rounds")
+        self.options.workload.is_none() && !self.has("rounds") && !self.options.is_strict()
+    }
+
+    /// Returns the number of rounds. A gate may end before the last.
+    pub fn rounds(&self) -> usize {
+        let is_gate_default = self.options.is_strict() && !self.has("rounds");
+        if is_gate_default { GATE_ROUNDS_DEFAULT } else { self.options.common.rounds }
     }
 
     /// Returns one warning for each typed flag that has no effect when `products` are compared.
@@ -160,6 +176,20 @@ impl Arguments {
 }
 
 impl Options {
+    /// Returns true if the comparison is a gate.
+    pub fn is_strict(&self) -> bool {
+        self.strict.rule().is_some()
+    }
+
+    /// Returns the transports to the servers that are started.
+    pub fn transports(&self) -> Vec<Transport> {
+        match self {
+            Options { tls: true, .. } => vec![Transport::Tls],
+            Options { unix: true, .. } => vec![Transport::Unix],
+            _ => report::rounds::distinct(self.transport.clone()),
+        }
+    }
+
     /// Returns the products that `--servers` lists, or else those whose program is given.
     pub fn named_products(&self) -> Vec<Product> {
         let has_path = |product: &Product| {
@@ -208,7 +238,8 @@ impl Args for Arguments {
     fn augment_args(command: Command) -> Command {
         // As in a workload's own command, the connection flags may follow the workload.
         let connection = long_names::<TargetOptions>();
-        Options::augment_args(command).mut_args(|flag| {
+        // The last of a repeated flag counts, so that advice such as --rounds 7 can be appended.
+        Options::augment_args(command).args_override_self(true).mut_args(|flag| {
             let Some((_, long)) = connection.iter().find(|(id, _)| flag.get_id() == id) else {
                 return flag;
             };

@@ -10,7 +10,7 @@ use crate::report::without_passwords;
 use crate::rounds::program;
 use crate::server::cluster::Members;
 use crate::server::locate;
-use crate::server::product::{Fsync, Product};
+use crate::server::product::{Fsync, Product, Transport};
 
 /// One server of a comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +23,10 @@ pub struct Configuration {
     pub members: Members,
     /// The server's durability setting.
     pub fsync: Fsync,
+    /// How the client reaches the server.
+    pub transport: Transport,
+    /// True if the comparison has several transports, so that the label needs this one.
+    is_transport_named: bool,
 }
 
 /// The servers of a comparison.
@@ -31,6 +35,8 @@ pub struct Plan {
     programs: Vec<(Product, PathBuf)>,
     /// The program that `--earlier` names.
     earlier: Option<PathBuf>,
+    /// True for a gate with `--earlier`. It asks about the change of Ringbolt, whatever else runs.
+    is_earlier_judge: bool,
     /// Every combination that exists. There is at least one, unless a server is running.
     pub configurations: Vec<Configuration>,
     /// What was left out, and how the servers differ from their defaults.
@@ -42,7 +48,9 @@ impl Plan {
     pub fn new(options: &Options) -> io::Result<Plan> {
         let (mut programs, mut warnings) = (Vec::new(), Vec::new());
         let is_open = options.servers.is_empty() && options.running.is_empty();
-        let has_peer = options.common.etcd.is_some() || options.kine.is_some();
+        // What a gate compares must not depend on the programs that happen to be on PATH.
+        let has_peer =
+            options.common.etcd.is_some() || options.kine.is_some() || options.is_strict();
         for product in
             distinct(if is_open { Product::ALL.to_vec() } else { options.named_products() })
         {
@@ -59,7 +67,9 @@ impl Plan {
         }
         let earlier = options.earlier.as_deref().map(locate).transpose();
         let earlier = earlier.map_err(|error| io::Error::other(format!("--earlier {error}")))?;
-        let mut plan = Plan { programs, earlier, configurations: Vec::new(), warnings };
+        let is_earlier_judge = earlier.is_some() && options.is_strict();
+        let mut plan =
+            Plan { programs, earlier, is_earlier_judge, configurations: Vec::new(), warnings };
         plan.combine(options);
         if plan.configurations.is_empty() && options.running.is_empty() {
             let reasons = plan.warnings.join("; ");
@@ -70,23 +80,35 @@ impl Plan {
     }
 
     fn combine(&mut self, options: &Options) {
+        let (transports, products) = (options.transports(), self.programs.iter().map(|it| it.0));
+        let products: Vec<Product> = products.collect();
         for members in distinct(options.members.clone()) {
             for fsync in distinct(options.fsync.clone()) {
-                for &(product, _) in &self.programs {
-                    let configuration =
-                        Configuration { product, is_earlier: false, members, fsync };
-                    if product == Product::Ringbolt && self.earlier.is_some() {
-                        self.configurations
-                            .push(Configuration { is_earlier: true, ..configuration });
-                    }
-                    match configuration.why_impossible() {
-                        Some(warning) => self.warnings.push(warning),
-                        None => self.configurations.push(configuration),
+                for &transport in &transports {
+                    for &product in &products {
+                        self.add(Configuration {
+                            product,
+                            is_earlier: false,
+                            members,
+                            fsync,
+                            transport,
+                            is_transport_named: transports.len() > 1,
+                        });
                     }
                 }
             }
         }
         self.warnings = distinct(std::mem::take(&mut self.warnings));
+    }
+
+    fn add(&mut self, configuration: Configuration) {
+        if configuration.product == Product::Ringbolt && self.earlier.is_some() {
+            self.configurations.push(Configuration { is_earlier: true, ..configuration });
+        }
+        match configuration.why_impossible() {
+            Some(warning) => self.warnings.push(warning),
+            None => self.configurations.push(configuration),
+        }
     }
 
     fn describe_settings(&mut self, options: &Options) {
@@ -130,6 +152,10 @@ impl Plan {
     /// Returns the configuration that another is compared with, or `None` if it is a baseline.
     pub fn baseline(&self, of: Configuration) -> Option<Configuration> {
         let all = &self.configurations;
+        if self.is_earlier_judge {
+            let earlier = Configuration { is_earlier: true, ..of };
+            return (earlier != of && all.contains(&earlier)).then_some(earlier);
+        }
         let modes: &[Fsync] = match of.fsync {
             Fsync::Memory => &[Fsync::Unsafe, Fsync::Safe],
             _ => &[of.fsync],
@@ -141,7 +167,8 @@ impl Plan {
             ..of
         });
         let first_of_its_kind = || {
-            let mut kind = all.iter().filter(|it| (it.members, it.fsync) == (of.members, of.fsync));
+            let settings = |it: &Configuration| (it.members, it.fsync, it.transport);
+            let mut kind = all.iter().filter(|it| settings(it) == settings(&of));
             kind.next().filter(|_| kind.next().is_some()).copied()
         };
         let baseline = etcd.find(|it| all.contains(it)).or_else(first_of_its_kind);
@@ -156,7 +183,8 @@ impl Configuration {
     /// Returns its name in reports, such as "etcd, 3 members, safe".
     pub fn label(self) -> String {
         let age = if self.is_earlier { EARLIER } else { "" };
-        format!("{age}{}, {}, {}", self.product, self.members, self.fsync)
+        let label = format!("{age}{}, {}, {}", self.product, self.members, self.fsync);
+        if self.is_transport_named { format!("{label}, {}", self.transport) } else { label }
     }
 
     fn why_impossible(self) -> Option<String> {

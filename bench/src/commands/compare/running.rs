@@ -7,8 +7,9 @@ use std::io;
 use ringbolt_connect::text::is_printable;
 
 use super::options::Options;
-use crate::client::Target;
 use crate::client::clusters::{Contact, Relation};
+use crate::client::{Identity, Target};
+use crate::server::product::Product;
 
 /// The value of one `--server`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,6 +58,7 @@ pub fn connect(options: &Options, warnings: &mut Vec<String>) -> io::Result<Vec<
         .map_err(|it| io::Error::other(it.to_string().replace("--endpoints", "--server")))?;
     let (mut servers, mut contacts) = (Vec::new(), Vec::<(&str, Contact)>::new());
     for (Named { name, .. }, target) in options.running.iter().zip(targets) {
+        check_name(name, &target)?;
         if let Some(mut contact) = Contact::open(&target) {
             for (other, earlier) in &mut contacts {
                 if earlier.relation(&mut contact, true) == Relation::Same {
@@ -68,4 +70,19 @@ pub fn connect(options: &Options, warnings: &mut Vec<String>) -> io::Result<Vec<
         servers.push(Running { name: name.clone(), target });
     }
     Ok(servers)
+}
+
+/// Fails if the name would make a reader take the server for another product. It asks every
+/// endpoint, because a cluster has both products during a move.
+fn check_name(name: &str, target: &Target) -> io::Result<()> {
+    let Some(product) = Product::named_in(name) else { return Ok(()) };
+    for endpoint in &target.endpoints {
+        if let Some(mismatch) = product.mismatch(&Identity::of(&target.only(endpoint))) {
+            return Err(io::Error::other(format!(
+                "--server {name}: {endpoint} {mismatch}; correct the endpoint, or give the server \
+                 a name without \"{product}\""
+            )));
+        }
+    }
+    Ok(())
 }

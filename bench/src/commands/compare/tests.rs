@@ -52,6 +52,40 @@ fn an_earlier_ringbolt_is_compared_with_etcd_or_is_the_baseline() {
 }
 
 #[test]
+fn a_gate_judges_ringbolt_against_the_earlier_one_and_no_other_server() {
+    let [etcd, earlier, ours] =
+        ["etcd", "earlier Ringbolt", "Ringbolt"].map(|it| format!("{it}, 1 member, safe"));
+    let judged = [format!("{earlier} / none"), format!("{ours} / {earlier}")];
+    assert_eq!(pairs("--strict --ringbolt sh --earlier sh"), judged);
+    let with_etcd = pairs("--max-p99 5ms --ringbolt sh --earlier sh --etcd sh");
+    assert_eq!(with_etcd, [&[format!("{etcd} / none")], &judged[..]].concat());
+    let lines = ["", "--strict", "--threshold 5", "--min-rate 9 --rounds 2 --rounds 4"];
+    assert_eq!(lines.map(|line| parse(line).rounds()), [3, 60, 60, 4]);
+}
+
+#[test]
+fn each_transport_has_its_own_baseline_unless_there_is_one_product() {
+    let short = |line| pairs(line).join("; ").replace(" 1 member, safe,", "");
+    assert_eq!(
+        short("--ringbolt sh --etcd sh --transport tcp,unix"),
+        "etcd, TCP / none; Ringbolt, TCP / etcd, TCP; etcd, Unix socket / none; Ringbolt, Unix \
+         socket / etcd, Unix socket"
+    );
+    assert_eq!(
+        short("--ringbolt sh --servers ringbolt --transport tcp,tls,tcp"),
+        "Ringbolt, TCP / none; Ringbolt, mutual TLS / Ringbolt, TCP"
+    );
+    assert!(try_parse("--unix --transport tcp").is_err());
+}
+
+#[test]
+fn a_name_claims_a_product_only_by_a_whole_word() {
+    let names = ["etcd3.7", "New-Ringbolt", "ringbolt-as-etcd", "skinet", "old"];
+    let claims = [Some(Product::Etcd), Some(Product::Ringbolt), None, None, None];
+    assert_eq!(names.map(Product::named_in), claims);
+}
+
+#[test]
 fn a_typed_workload_or_number_of_rounds_is_not_cut_short() {
     let lines = ["--etcd x", "--etcd x --rounds 3", "--etcd x put"];
     assert_eq!(lines.map(|line| parse(line).is_default()), [true, false, false]);

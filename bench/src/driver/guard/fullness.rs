@@ -5,16 +5,13 @@
 //! divided by that fraction, is a lower bound of the capacity. The bound gets closer as the store
 //! grows.
 
-use std::io;
-
-use ringbolt_proto::ringboltpb::{TopRequest, TopResponse};
+use ringbolt_proto::ringboltpb::TopResponse;
 
 use super::{CREDIT_SHARE_MAX, FILL_SHARE_MAX, Resource, Room};
 use crate::client::{Code, Metrics, Status, Target};
 use crate::driver::float;
 use crate::limits::METRICS_TIME_MAX;
 
-const TOP: &str = "/ringboltpb.Activity/Top";
 const RATIO: &str = "ringbolt_fullness_ratio";
 const MIB: f64 = 1024.0 * 1024.0;
 /// A charged byte may take this much, with the index and the allocator's waste.
@@ -44,7 +41,7 @@ struct Figures {
 impl Fullness {
     /// Returns `None` if the server reports no fullness, as etcd and kine do.
     pub fn open(member: Target) -> Option<(Fullness, Room)> {
-        let (metrics, top) = (metrics(&member), top(&member));
+        let (metrics, top) = (metrics(&member), member.top());
         let is_denied =
             |error| Status::of(error).is_some_and(|it| it.code == Code::PermissionDenied);
         if metrics.is_none() && top.as_ref().is_err_and(is_denied) {
@@ -61,7 +58,7 @@ impl Fullness {
     /// Returns the resource with the least room, or `None` if the member does not answer.
     pub fn read(&self) -> Option<Room> {
         let metrics = self.has_metrics.then(|| metrics(&self.member)).flatten();
-        let top = self.has_top.then(|| top(&self.member).ok()).flatten();
+        let top = self.has_top.then(|| self.member.top().ok()).flatten();
         Figures::of(metrics.as_ref(), top)?.room()
     }
 }
@@ -118,14 +115,6 @@ impl Figures {
 fn metrics(member: &Target) -> Option<Metrics> {
     let metrics = member.metrics(member.endpoint(0), METRICS_TIME_MAX).ok();
     metrics.filter(|metrics| metrics.numbers(RATIO).next().is_some())
-}
-
-/// Takes the first response and hangs up, because a member counts all calls while `Top` is open.
-fn top(member: &Target) -> io::Result<TopResponse> {
-    let mut connection = member.connect(0)?;
-    connection.set_read_timeout(METRICS_TIME_MAX)?;
-    connection.stream_responses();
-    connection.request(TOP, &TopRequest { interval_ms: 1000, depth: 1 })
 }
 
 #[cfg(test)]

@@ -1,12 +1,12 @@
-//! Compares the runs of one workload on one server in two reports.
+//! Compares two series of runs: those of one server in two reports, or those of two servers that
+//! took turns. In both cases, a change counts if its whole interval is beyond the threshold.
+
+use std::fmt;
 
 use crate::report::document::{Operation, PERCENTILES, Run, Z_95};
 use crate::report::model::Better;
 use crate::report::noise::{self, Noise};
 use crate::report::rounds::{self, ERRORS, Measure, RATE, Series, Spread, distinct};
-
-/// A change beyond the threshold that is not significant: the runs were too short to tell.
-pub const UNDECIDED: &str = "the interval is too wide; run more rounds";
 
 /// What a change means.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -16,7 +16,27 @@ pub enum Verdict {
     /// The change is below the threshold.
     Noise,
     /// The change cannot be judged, for this reason.
-    Open(&'static str),
+    Open(Reason),
+}
+
+/// Why a change cannot be judged.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Reason {
+    /// The change is beyond the threshold, but its interval is not.
+    Undecided,
+    /// The percentile needs this many samples, in all rounds together.
+    Samples(f64),
+    Other(&'static str),
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reason::Undecided => out.write_str("the interval is too wide"),
+            Reason::Samples(count) => write!(out, "needs {count} samples"),
+            Reason::Other(text) => out.write_str(text),
+        }
+    }
 }
 
 /// One measure in both reports.
@@ -35,25 +55,27 @@ pub struct Change {
     pub verdict: Verdict,
 }
 
+/// The 95 % confidence interval of second ÷ first, and what it rests on.
+type Interval = Result<((f64, f64), String), Reason>;
+
 /// One measure in one report.
 struct Side<'a> {
     /// The measure's value in each run that has this measure.
     values: Vec<f64>,
+    /// The round of each value.
+    rounds: Vec<usize>,
     operations: Vec<&'a Operation>,
 }
 
 /// Judges every measure of a pair. `threshold` is the least relative change that counts.
 pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
     let runs = pair.map(Series::best_available);
-    let measured = runs.each_ref().map(|runs| -> Vec<(Measure, f64)> {
-        runs.iter().flat_map(|run| rounds::measures(run)).collect()
-    });
     let is_search = pair.iter().any(|series| series.is_search());
     let has_operations = runs.iter().flatten().any(|run| !run.operations.is_empty());
-    let all = distinct(measured.iter().flatten().map(|(measure, _)| measure));
+    let all = distinct(runs.iter().flatten().flat_map(|run| rounds::measures(run)).map(|it| it.0));
     let first_operation = pair[0].operation_names().first().copied();
     let mut out = Vec::new();
-    for (index, measure) in all.into_iter().enumerate() {
+    for (index, measure) in all.iter().enumerate() {
         let operation = measure.operation.as_deref();
         if let (Some(operation), ERRORS) = (operation, measure.name.as_str()) {
             out.extend(errors(pair, operation, threshold));
@@ -68,12 +90,9 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
         if is_skipped || measure.better == Better::Neither {
             continue;
         }
-        let sides = [0, 1].map(|side| {
-            let named = measured[side].iter().filter(|(each, _)| each == measure);
-            let operations = operation.map(|name| pair[side].operations(name)).unwrap_or_default();
-            Side { values: named.map(|(_, value)| *value).collect(), operations }
-        });
-        let change = judge(measure, &sides, index == 0 || !has_operations, threshold);
+        let sides = pair.map(|series| Side::new(series, measure));
+        let interval = separate_interval(measure, &sides, index == 0 || !has_operations);
+        let change = judge(measure, &sides, interval, threshold);
         let is_headline = operation.is_some()
             && operation == first_operation
             && [RATE, "p50", "p99"].contains(&measure.name.as_str());
@@ -83,9 +102,39 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
     out
 }
 
-/// Judges the change of one measure. With `is_result`, it is judged even if it was measured only
-/// once, unlike a figure that merely accompanies the result.
-fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) -> Change {
+/// Judges one measure of two servers that took turns. The interval is that of the ratios within
+/// each round, so a drift of the machine does not widen it.
+pub fn interleaved(pair: [&Series; 2], measure: &Measure, threshold: f64) -> Change {
+    let sides = pair.map(|series| Side::new(series, measure));
+    let [first, second] = &sides;
+    let ratio = |(round, value): (&usize, &f64)| {
+        Some(value / first.values[first.rounds.iter().position(|other| other == round)?])
+    };
+    let ratios: Vec<f64> = second.rounds.iter().zip(&second.values).filter_map(ratio).collect();
+    let interval = separate_interval(measure, &sides, true).map(|separate| {
+        Noise::trimmed_interval(&ratios).map_or(separate, |ends| (ends, "pairs".to_owned()))
+    });
+    judge(measure, &sides, interval, threshold)
+}
+
+/// Returns a measure's value in each run, if there are enough samples to judge it.
+pub fn values(series: &Series, measure: &Measure) -> Result<Vec<f64>, Reason> {
+    let side = Side::new(series, measure);
+    side.check_samples(measure).map(|()| side.values)
+}
+
+/// Returns the interval for two independent sides. With `is_result`, there is one even if the
+/// measure was taken only once, unlike for a figure that merely accompanies the result.
+fn separate_interval(measure: &Measure, sides: &[Side; 2], is_result: bool) -> Interval {
+    let [first, second] = sides.each_ref().map(|side| side.noise(measure, is_result));
+    let (first, second) = (first?, second?);
+    let ratio = sides[1].geometric_mean() / sides[0].geometric_mean();
+    let ends = (ratio / first.factor(second), ratio * first.factor(second));
+    Ok((ends, distinct([first.source, second.source]).join(", ")))
+}
+
+/// Judges the change of one measure.
+fn judge(measure: &Measure, sides: &[Side; 2], interval: Interval, threshold: f64) -> Change {
     let mut change = Change {
         label: measure.label(),
         is_main: false,
@@ -94,7 +143,7 @@ fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) 
         values: sides.each_ref().map(|side| Spread::of(side.values.clone()).map(|it| it.median)),
         interval: None,
         basis: String::new(),
-        verdict: Verdict::Open("in one report only"),
+        verdict: Verdict::Open(Reason::Other("in one report only")),
     };
     let [Some(a), Some(b)] = change.values else { return change };
     let verdict = |has_risen, has_fallen| match (has_risen, has_fallen, measure.better) {
@@ -115,24 +164,32 @@ fn judge(measure: &Measure, sides: &[Side; 2], is_result: bool, threshold: f64) 
         change.verdict = verdict(is_above(&sides[1], &sides[0]), is_above(&sides[0], &sides[1]));
         return change;
     }
-    match sides.each_ref().map(|side| side.noise(measure, is_result)) {
-        [Ok(first), Ok(second)] => {
-            let ratio = sides[1].geometric_mean() / sides[0].geometric_mean();
-            let (low, high) = (ratio / first.factor(second), ratio * first.factor(second));
+    match interval {
+        Ok(((low, high), basis)) => {
             change.interval = Some((low, high));
-            change.basis = distinct([first.source, second.source]).join(", ");
+            change.basis = basis;
             let is_large = (b / a - 1.0).abs() > threshold;
             change.verdict = match verdict(low > 1.0 + threshold, high < 1.0 - threshold) {
-                Verdict::Noise if is_large => Verdict::Open(UNDECIDED),
+                Verdict::Noise if is_large => Verdict::Open(Reason::Undecided),
                 verdict => verdict,
             };
         }
-        [Err(reason), _] | [_, Err(reason)] => change.verdict = Verdict::Open(reason),
+        Err(reason) => change.verdict = Verdict::Open(reason),
     }
     change
 }
 
-impl Side<'_> {
+impl<'a> Side<'a> {
+    fn new(series: &Series<'a>, measure: &Measure) -> Side<'a> {
+        let value = |run: &Run| {
+            let found = rounds::measures(run).into_iter().find(|(each, _)| each == measure);
+            Some((run.round, found?.1))
+        };
+        let (rounds, values) = series.best_available().into_iter().filter_map(value).unzip();
+        let operations = measure.operation.as_ref().map(|name| series.operations(name));
+        Side { values, rounds, operations: operations.unwrap_or_default() }
+    }
+
     fn is_positive(&self) -> bool {
         self.values.iter().all(|value| *value > 0.0)
     }
@@ -141,21 +198,23 @@ impl Side<'_> {
         (self.values.iter().map(|value| value.ln()).sum::<f64>() / self.values.len() as f64).exp()
     }
 
-    fn noise(&self, measure: &Measure, is_result: bool) -> Result<Noise, &'static str> {
+    fn check_samples(&self, measure: &Measure) -> Result<(), Reason> {
         let percentile = PERCENTILES.iter().find(|(name, _)| *name == measure.name);
-        if let (Some((_, quantile)), Some(_)) = (percentile, &measure.operation) {
-            let samples = self.operations.iter().map(|it| it.requests as f64).sum();
-            if !noise::has_tail(samples, *quantile) {
-                return Err("too few samples");
-            }
-        }
+        let needed = percentile.filter(|_| measure.operation.is_some());
+        let needed = needed.map_or(0.0, |(_, quantile)| noise::samples_min(*quantile));
+        let samples: f64 = self.operations.iter().map(|it| it.requests as f64).sum();
+        if samples < needed { Err(Reason::Samples(needed)) } else { Ok(()) }
+    }
+
+    fn noise(&self, measure: &Measure, is_result: bool) -> Result<Noise, Reason> {
+        self.check_samples(measure)?;
         if self.values.len() > 1 {
             return Ok(Noise::of_rounds(&self.values));
         }
         let operation = self.operations.iter().find(|operation| operation.requests > 0);
         match operation.map_or(Err("needs rounds"), |it| Noise::of_run(it, &measure.name)) {
             Err(_) if is_result => Ok(Noise::ASSUMED),
-            noise => noise,
+            noise => noise.map_err(Reason::Other),
         }
     }
 }
@@ -196,7 +255,7 @@ fn early_ends(pair: [&Series; 2]) -> Option<Change> {
         [0, 0] => return None,
         [0, _] => Verdict::Regression,
         [_, 0] => Verdict::Improvement,
-        _ => Verdict::Open("in both reports"),
+        _ => Verdict::Open(Reason::Other("in both reports")),
     };
     Some(count("runs that ended early".to_owned(), counts.map(|it| it as f64), "", verdict))
 }

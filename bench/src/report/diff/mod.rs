@@ -1,6 +1,6 @@
 //! The `diff` command: tells a regression from noise between two JSON reports.
 
-mod judge;
+pub(super) mod judge;
 #[cfg(test)]
 mod tests;
 
@@ -11,14 +11,17 @@ use std::process::ExitCode;
 use ringbolt_connect::quantity::duration;
 
 use super::document::Document;
-use super::model::Better;
+use super::model::{Better, TRANSPORT};
 use super::names::Names;
 use super::page::Page;
 use super::rounds::{Outcome, Series, distinct};
 use super::tables::Table;
 use super::text::{self, NONE};
-use super::{PageOptions, files, notices, saved, verdict};
-use judge::{Change, Verdict};
+use super::{PageOptions, files, notices, saved, setting, verdict};
+use judge::{Change, Reason, Verdict};
+
+/// The default of `--threshold`.
+pub const THRESHOLD_PERCENT_DEFAULT: f64 = 10.0;
 
 /// The exit code for reports that cannot be compared. 1 is a regression, and 2 a usage error.
 const EXIT_UNREADABLE: u8 = 3;
@@ -39,7 +42,8 @@ pub struct Arguments {
     after: PathBuf,
     /// The smallest change, in percent, that counts as a regression or an improvement. The whole 95
     /// % confidence interval must be beyond it.
-    #[arg(long, value_name = "PERCENT", default_value = "10", value_parser = percent)]
+    #[arg(long, value_name = "PERCENT", value_parser = percent)]
+    #[arg(default_value_t = THRESHOLD_PERCENT_DEFAULT)]
     threshold: f64,
     #[command(flatten)]
     pages: PageOptions,
@@ -73,7 +77,8 @@ pub fn run(arguments: &Arguments) -> ExitCode {
     }
 }
 
-fn percent(text: &str) -> Result<f64, &'static str> {
+/// Parses the value of `--threshold`.
+pub fn percent(text: &str) -> Result<f64, &'static str> {
     let value = text.strip_suffix('%').unwrap_or(text).parse().ok();
     value.filter(|value| (0.0..100.0).contains(value)).ok_or("give a number from 0 to below 100")
 }
@@ -139,6 +144,10 @@ impl Comparison {
         if pair[0].server != pair[1].server {
             title += &format!(" (A) and on {} (B)", pair[1].server);
         }
+        title += &match pair.map(|it| setting::transport(std::slice::from_ref(it), names)) {
+            [a, b] if a == b || a.is_empty() || b.is_empty() => a.max(b),
+            [a, b] => format!(",{a} in A and{b} in B"),
+        };
         // A run that could not start has no parameters.
         let have_run = pair
             .iter()
@@ -147,7 +156,8 @@ impl Comparison {
             let [a, b] = pair.map(|it| it.parameter(parameter).unwrap_or_else(|| "not set".into()));
             // Releases spell some durations differently, such as `1day` and `24h`.
             let is_same = a == b || duration(&a).is_ok_and(|time| duration(&b) == Ok(time));
-            if have_run && !is_same {
+            // The title names the transports, which reports of 0.5.0 do not always record.
+            if have_run && !is_same && parameter != TRANSPORT {
                 let workload = pair[0].workload;
                 self.warnings.push(format!("{workload}: {parameter} is {a} in A and {b} in B"));
             }
@@ -221,9 +231,12 @@ impl Comparison {
         if self.changes().any(|it| it.basis.contains("intervals") || it.basis.contains("assumed")) {
             doubts.push(verdict::doubts::ONE_ROUND.to_owned());
         }
-        if let undecided @ 1.. = self.count(Verdict::Open(judge::UNDECIDED)) {
+        if let undecided @ 1.. = self.count(Verdict::Open(Reason::Undecided)) {
             let changes = text::count(undecided, "change");
-            doubts.push(format!("the noise is too large to judge {changes}, so run more rounds"));
+            doubts.push(format!(
+                "the noise is too large to judge {changes}, so measure again with more --rounds \
+                 of compare"
+            ));
         }
         let doubts = verdict::doubts::join(&doubts);
         sentences.extend(doubts.map(|doubts| format!("Read this with care: {doubts}.")));
@@ -289,11 +302,7 @@ fn outcome(verdict: Verdict) -> Option<Outcome> {
 
 /// Returns the label, both values, the change, its interval, its basis and the verdict.
 fn cells(change: &Change) -> [String; 7] {
-    let percent = |ratio: f64| match (ratio - 1.0) * 100.0 {
-        900.0.. => format!("×{ratio:.0}"),
-        percent => format!("{percent:+.0} %"),
-    };
-    let interval = |(low, high)| format!("{} to {}", percent(low), percent(high));
+    let interval = |(low, high)| format!("{} to {}", text::change(low), text::change(high));
     let [a, b] = change.values.map(|value| text::optional(value, &change.unit));
     [
         change.label.clone(),
@@ -306,7 +315,7 @@ fn cells(change: &Change) -> [String; 7] {
             Verdict::Regression => "REGRESSION".to_owned(),
             Verdict::Improvement => "improvement".to_owned(),
             Verdict::Noise => "noise".to_owned(),
-            Verdict::Open(judge::UNDECIDED) => "undecided".to_owned(),
+            Verdict::Open(Reason::Undecided) => "undecided".to_owned(),
             Verdict::Open(reason) => format!("not judged: {reason}"),
         },
     ]

@@ -1,7 +1,7 @@
 //! Checks the verdicts on reports whose difference is known, after a trip through JSON.
 
 use super::Comparison;
-use super::judge::UNDECIDED;
+use super::judge::Reason::{Other, Samples, Undecided};
 use super::judge::Verdict::{self, Improvement, Noise, Open, Regression};
 use crate::report::model::{Better, Figure, Run, Step};
 use crate::report::saved::parse;
@@ -26,8 +26,8 @@ fn a_change_counts_only_beyond_the_spread_of_the_rounds_and_the_threshold() {
     let rate = |a: &[u64], b: &[u64]| verdict(rounds(a), rounds(b), "put: rate");
     assert_eq!(rate(&[1000, 1010, 990], &[700, 710, 690]), Some(Regression));
     assert_eq!(rate(&[700, 710, 690], &[1000, 1010, 990]), Some(Improvement));
-    assert_eq!(rate(&[1000, 1400, 700], &[700, 1000, 500]), Some(Open(UNDECIDED)));
-    assert_eq!(rate(&[1000, 1400, 700], &[500, 1000, 250]), Some(Open(UNDECIDED)));
+    assert_eq!(rate(&[1000, 1400, 700], &[700, 1000, 500]), Some(Open(Undecided)));
+    assert_eq!(rate(&[1000, 1400, 700], &[500, 1000, 250]), Some(Open(Undecided)));
     assert_eq!(rate(&[1000, 1000, 1000], &[950, 950, 950]), Some(Noise));
     assert_eq!(rate(&[1000, 1000], &[0, 0]), Some(Regression));
 }
@@ -36,12 +36,12 @@ fn a_change_counts_only_beyond_the_spread_of_the_rounds_and_the_threshold() {
 fn single_runs_on_two_endpoints_are_judged_by_their_intervals_and_samples() {
     let (a, b) = (|| vec![run("a", 0, 1000, 1000)], run("b", 0, 1000, 1500));
     assert_eq!(verdict(a(), vec![b.clone()], "put: p50"), Some(Regression));
-    assert_eq!(verdict(a(), vec![b.clone()], "put: p99.9"), Some(Open("needs rounds")));
+    assert_eq!(verdict(a(), vec![b.clone()], "put: p99.9"), Some(Open(Other("needs rounds"))));
     let few = vec![run("b", 0, 10, 1500)];
-    assert_eq!(verdict(a(), few, "put: p99"), Some(Open("too few samples")));
+    assert_eq!(verdict(a(), few, "put: p99"), Some(Open(Samples(1000.0))));
     let mut unsteady = b;
     unsteady.operations[0].timeline.iter_mut().step_by(2).for_each(|it| it.p50_us /= 2);
-    assert_eq!(verdict(a(), vec![unsteady], "put: p50"), Some(Open(UNDECIDED)));
+    assert_eq!(verdict(a(), vec![unsteady], "put: p50"), Some(Open(Undecided)));
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn a_search_is_judged_by_its_result_and_not_by_its_best_step() {
         ];
         vec![Run { figures, steps: vec![Step::default()], ..run("a", 0, 1000, us) }]
     };
-    assert_eq!(verdict(search(5e3, 100), search(4e3, 100), "largest"), Some(Open(UNDECIDED)));
+    assert_eq!(verdict(search(5e3, 100), search(4e3, 100), "largest"), Some(Open(Undecided)));
     assert_eq!(verdict(search(5e3, 100), search(2e3, 100), "largest"), Some(Regression));
     assert_eq!(verdict(search(5e3, 100), search(9e3, 900), "put: p50"), None);
     assert_eq!(verdict(search(5e3, 100), search(9e3, 900), "RSS"), None);
@@ -113,7 +113,7 @@ fn the_verdict_names_the_largest_change_with_the_medians_of_the_reports() {
     assert_eq!(text(&slow, &fast), format!("{none} {better}"));
     assert!(
         text(&[1000, 1400, 700], &slow)
-            .ends_with("too large to judge one change, so run more rounds.")
+            .ends_with("to judge one change, so measure again with more --rounds of compare.")
     );
     assert!(text(&[1000], &[1000]).ends_with("one round cannot show the noise."));
 }

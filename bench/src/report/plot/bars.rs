@@ -8,8 +8,8 @@ use crate::report::jobs::{self, JOBS, PUT_P99};
 use crate::report::model::Better;
 use crate::report::names::Names;
 use crate::report::rounds::{self, Outcome, Row, Series, Spread, distinct};
-use crate::report::tables;
 use crate::report::text::{self, MICROSECONDS};
+use crate::report::{setting, tables};
 
 /// The runs of one workload.
 pub struct Bars<'a> {
@@ -76,8 +76,8 @@ impl<'a> Bars<'a> {
         let groups: Vec<Group> = self.all.iter().filter_map(group).collect();
         (!groups.is_empty()).then(|| BarChart {
             title: "Mean time of a request in each stage inside the server".to_owned(),
-            subtitle: "From the server's own histograms, without the network and the client."
-                .to_owned(),
+            subtitle: setting::caption(self.all, &self.names)
+                + "From the server's own histograms, without the network and the client.",
             groups,
             axis_unit: Some(MICROSECONDS.to_owned()),
         })
@@ -125,10 +125,12 @@ impl<'a> Bars<'a> {
             }
             _ => "A bar is the median of the rounds, and a whisker is their range.".to_owned(),
         };
-        let mut sentences = vec![self.names.shared().to_owned(), self.names.legend().join("; ")];
+        let shared = Some(self.names.shared()).filter(|settings| !settings.is_empty());
+        let shared = shared.map(|settings| format!("Servers: {settings}")).unwrap_or_default();
+        let mut sentences = vec![shared, self.names.legend().join("; ")];
         sentences.retain(|sentence| !sentence.is_empty());
         sentences.push(method);
-        let mut subtitle = sentences.join(". ");
+        let mut subtitle = setting::caption(self.all, &self.names) + &sentences.join(". ");
         if self.all.len() > 2 {
             subtitle += " A ratio that names no server refers to the bar above.";
         }

@@ -3,13 +3,15 @@
 //! With several servers a line is a server. With one, it can be an operation or a percentile.
 
 use hdrhistogram::Histogram;
+use ringbolt_connect::quantity::duration;
 
 use super::{Axis, Line, LineChart, Style};
 use crate::report::document::{Document, Point};
 use crate::report::model::Step;
 use crate::report::names::Names;
 use crate::report::rounds::{Series, distinct};
-use crate::report::text::MICROSECONDS;
+use crate::report::setting;
+use crate::report::text::{self, MICROSECONDS};
 
 /// Points per halving of the distance to 100 %.
 const TICKS_PER_HALF: u32 = 10;
@@ -65,6 +67,8 @@ pub fn all(document: &Document, all: &[Series]) -> Vec<LineChart> {
         });
     }
     charts.retain(|chart| points(&chart.lines).next().is_some());
+    let caption = setting::caption(all, &Names::new(&document.runs));
+    charts.iter_mut().for_each(|chart| chart.subtitle.insert_str(0, &caption));
     charts
 }
 
@@ -153,11 +157,23 @@ impl Curves<'_> {
             parts.extend(held.iter().map(|step| vec![point(step)]));
             Line { hollow: missed.iter().map(point).collect(), ..self.line(series, parts) }
         };
-        let lines: Vec<Line> = self.all.iter().map(line).collect();
+        let mut lines: Vec<Line> = self.all.iter().map(line).collect();
+        lines.extend(self.limit(&lines));
         let note = format!("{}A hollow point is a load that was not held. ", self.round());
         let x = Axis::linear(points(&lines).map(|(x, _)| x), "");
         let title = "p99 at each step of the search".to_owned();
         latency_chart(title, note, (x, &format!("offered load, {unit}")), lines)
+    }
+
+    /// Returns a dashed line at the p99 that the steps of a search had to keep, unless it is so
+    /// far above them that it would press them flat.
+    fn limit(&self, lines: &[Line]) -> Option<Line> {
+        let limit = self.all.iter().find_map(|series| series.parameter("p99"))?;
+        let us = duration(&limit).ok()?.as_secs_f64() * 1e6;
+        points(lines).find(|(_, y)| *y >= us * FLAT_HEIGHT)?;
+        let end = points(lines).map(|(x, _)| x).reduce(f64::max)?;
+        let name = format!("limit of {}", text::latency(us));
+        Some(Line::new(&name, Style::GUIDE, vec![vec![(0.0, us), (end, us)]]))
     }
 
     fn per_server(&self, parts: impl Fn(&Series) -> Vec<Vec<(f64, f64)>>) -> Vec<Line> {

@@ -38,6 +38,9 @@ const OTHER_FORMATS: [&str; 6] = ["png", "jpg", "jpeg", "gif", "webp", "pdf"];
 pub struct Style(pub usize);
 
 impl Style {
+    /// A grey, dashed line that is no measurement.
+    const GUIDE: Style = Style(usize::MAX);
+
     /// Returns the style that a server has in every plot of a report.
     fn of_server(document: &Document, server: &str) -> Style {
         Style::among(&distinct(document.runs.iter().map(|run| run.server.as_str())), server)
@@ -60,11 +63,12 @@ impl Style {
     }
 
     fn colour(self) -> &'static str {
-        PALETTE[self.0 % PALETTE.len()]
+        if self == Style::GUIDE { "#888" } else { PALETTE[self.0 % PALETTE.len()] }
     }
 
     fn dashes(self) -> Option<&'static str> {
-        [None, Some("6 4"), Some("2 3")][self.0 / PALETTE.len() % 3]
+        let kind = if self == Style::GUIDE { 1 } else { self.0 / PALETTE.len() % 3 };
+        [None, Some("6 4"), Some("2 3")][kind]
     }
 }
 

@@ -100,6 +100,16 @@ fn a_search_that_found_no_limit_makes_the_ratio_a_bound() {
 }
 
 #[test]
+fn the_plot_of_a_search_has_a_line_at_its_limit() {
+    let steps = vec![Step { offered: 900, per_second: 900.0, p99_us: 700, ..Step::default() }];
+    let parameters = [("p99".to_owned(), "5ms".to_owned())].into();
+    let document = document(vec![Run { steps, parameters, ..run(OURS, 0, 500, 1000) }]);
+    let chart = curves::all(&document, &Series::all(&document.runs)).remove(0);
+    assert_eq!(chart.lines[1].name, "limit of 5.00 ms");
+    assert_eq!(chart.lines[1].parts, [[(0.0, 5000.0), (900.0, 5000.0)]]);
+}
+
+#[test]
 fn a_failed_server_keeps_its_row_and_has_no_bar() {
     let dead = Run { error: Some("died".to_owned()), ..paced(OURS, 0, 1) };
     let svg = bars::headline(&document(vec![paced(ETCD, 0, 1000), dead])).draw(WIDTH);

@@ -44,6 +44,7 @@ pub fn of(document: &Document) -> Vec<String> {
             && run.figures.first().is_some_and(|result| result.is_lower_bound)
     };
     let doubts = [
+        servers_with(&is_misnamed).map(|it| format!("{it} is really Ringbolt")),
         document.report_error.as_ref().map(|_| "not everything was measured".to_owned()),
         servers_with(&Run::has_held_nothing)
             .map(|it| format!("the search found no load that {it} can hold")),
@@ -63,6 +64,8 @@ pub fn of(document: &Document) -> Vec<String> {
             _ => format!("the client lacked CPU while it measured {servers}"),
         }),
         servers_with(&is_bound).map(|it| format!("the result of {it} is only a lower bound")),
+        servers_with(&has_missed_its_result)
+            .map(|it| format!("{it} also missed a trial at or below the load that it held")),
     ];
     doubts.into_iter().flatten().collect()
 }
@@ -82,6 +85,18 @@ pub fn join(doubts: &[String]) -> Option<String> {
 fn failed_requests(run: &Run) -> u64 {
     let count = if run.workload == "txn-mixed" { 1 } else { run.operations.len() };
     run.operations.iter().take(count).map(|it| it.errors).fold(0, u64::saturating_add)
+}
+
+/// Release 0.5.0 could start Ringbolt through a link called etcd, and name it so in a report.
+fn is_misnamed(run: &Run) -> bool {
+    run.server.split(", ").next() == Some("etcd")
+        && run.version.as_ref().is_some_and(|version| version.starts_with("Ringbolt"))
+}
+
+/// Returns true if a search has missed a load that is no higher than the highest that it held.
+fn has_missed_its_result(run: &Run) -> bool {
+    let best = run.steps.iter().filter(|it| it.missed.is_none()).map(|it| it.offered).max();
+    run.steps.iter().any(|step| step.missed.is_some() && Some(step.offered) <= best)
 }
 
 fn has_missed_rate(run: &Run) -> bool {

@@ -14,8 +14,6 @@ use super::{jobs, noise, tables};
 
 /// The beginning of the name of each server that is this project's.
 const OURS: &str = "Ringbolt";
-/// The reason that a verdict gives when it advises more rounds.
-const ONE_WAY: &str = "every round points the same way";
 
 /// One measure of a server against the same measure of its baseline.
 #[derive(Clone, Copy)]
@@ -34,6 +32,7 @@ pub fn of(document: &Document) -> String {
     let workload = all.first().map_or("", |series| series.workload);
     let rows = tables::shown_rows(document, workload);
     let mut sentences = match workload {
+        _ if let Some(gate) = &document.gate => gate.verdict(&document.runs, &names),
         jobs::WORKLOAD => of_jobs(&all, &jobs::main_rows(&rows), &names),
         _ if has_headline(&all) => of_workload(&all, &rows, &names),
         _ => of_figures(document, &rounds::main_figures(&rows), &names),
@@ -61,18 +60,23 @@ fn of_workload(all: &[Series], rows: &[&Row], names: &Names) -> Vec<String> {
     if findings.len() > 2 {
         findings.sort_by(|a, b| b.gain().total_cmp(&a.gain()));
     }
-    match findings[..] {
+    let mut sentences: Vec<String> = match findings[..] {
         [] => all.iter().filter_map(|it| describe(it, names)).take(2).map(capital).collect(),
         [only] => {
             let others = counterpoint(only, all, &rounds::main_rows(all, rows), names);
             [capital(only.clause(names))].into_iter().chain(others).collect()
         }
-        [first, second] => [first, second].map(|it| capital(it.clause(names))).into(),
+        [first, second] => [first, second].map(|it| capital(it.brief(names))).into(),
         [best, .., worst] => vec![
-            format!("At best, {}", best.clause(names)),
-            format!("At worst, {}", worst.clause(names)),
+            format!("At best, {}", best.brief(names)),
+            format!("At worst, {}", worst.brief(names)),
         ],
+    };
+    let unsettled = findings.iter().find(|it| findings.len() > 1 && it.needs_rounds());
+    if let (Some(finding), Some(last)) = (unsettled, sentences.last_mut()) {
+        *last += &format!("; {} may show more", finding.more_rounds());
     }
+    sentences
 }
 
 /// Returns a "However" sentence about a measure whose outcome differs from the headline's: the
@@ -207,7 +211,10 @@ fn tally(findings: &[Finding], noun: &str, names: &Names) -> Option<String> {
     };
     Some(match findings.iter().filter(|it| it.needs_rounds()).count() {
         0 => tally,
-        open => format!("{tally}; more --rounds may settle {open} of these, where {ONE_WAY}"),
+        open => format!(
+            "{tally}; more --rounds may settle {open} of these, where every round points the same \
+             way"
+        ),
     })
 }
 
@@ -245,7 +252,13 @@ impl<'a> Finding<'a> {
         self.outcome == Outcome::Noise && text::is_one_sided(self.ratio)
     }
 
-    fn clause(&self, names: &Names) -> String {
+    /// Returns the flag that a reader can append to the command.
+    fn more_rounds(&self) -> String {
+        format!("--rounds {}", 2 * self.ratio.count + 1)
+    }
+
+    /// Returns what is compared, such as "Ringbolt's put p99" and "etcd's".
+    fn sides(&self, names: &Names) -> (String, String) {
         let measure = &self.row.measure;
         let name = if measure.name == RATE { "throughput" } else { &measure.name };
         let what = measure.operation.as_ref().map_or(name.to_owned(), |it| format!("{it} {name}"));
@@ -254,22 +267,36 @@ impl<'a> Finding<'a> {
             name if is_word(&name) => format!("{name}'s"),
             name => format!("that of {name}"),
         };
+        (subject, other)
+    }
+
+    /// Like [`Finding::clause`], without the range over the rounds, which the table has.
+    fn brief(&self, names: &Names) -> String {
+        let (subject, other) = self.sides(names);
+        match self.outcome {
+            Outcome::Noise => format!("{subject} is not clearly different from {other}"),
+            _ => format!("{subject} is {} than {other}", text::ratio(self.ratio.median)),
+        }
+    }
+
+    fn clause(&self, names: &Names) -> String {
+        let (subject, other) = self.sides(names);
         let (ratio, rounds) = (self.ratio, text::count(self.ratio.count, "round"));
         let difference = text::ratio(ratio.median);
         match (self.outcome, ratio.count) {
             (Outcome::Noise, 1) => format!("{subject} is {difference} as {other}"),
             (_, 1) => format!("{subject} is {difference} than {other} in one round"),
-            (Outcome::Noise, _) => {
-                let range = text::ratio_range(ratio);
-                let advice = match self.needs_rounds() {
-                    true => format!(", but {ONE_WAY}, so more --rounds may settle it"),
-                    false => String::new(),
-                };
-                format!(
-                    "the difference between {subject} and {other} is within the noise ({range} \
-                     over {rounds}){advice}"
-                )
-            }
+            (Outcome::Noise, _) if self.needs_rounds() => format!(
+                "{subject} was {} than {other} in {rounds}, which is too few to rule out chance; \
+                 {} may settle it",
+                text::ratio_range(ratio),
+                self.more_rounds()
+            ),
+            (Outcome::Noise, _) => format!(
+                "the difference between {subject} and {other} is within the noise ({} over \
+                 {rounds})",
+                text::ratio_range(ratio)
+            ),
             _ => match text::factor_range(ratio) {
                 Some(range) => {
                     format!("{subject} is {difference} than {other} ({range} over {rounds})")

@@ -141,6 +141,26 @@ fn an_older_report_shows_a_lack_of_cpu_by_its_idle_time() {
 }
 
 #[test]
+fn an_older_report_in_which_etcd_is_ringbolt_says_so() {
+    let mut runs = win();
+    runs.iter_mut().for_each(|run| run.version = Some("Ringbolt 0.5.0, API 3.7.3".to_owned()));
+    let text = verdict(runs);
+    assert!(text.ends_with("Read this with care: etcd is really Ringbolt."), "{text}");
+}
+
+#[test]
+fn a_search_names_a_miss_at_the_load_of_its_result() {
+    let search = |missed_at| {
+        let step = |offered, missed| Step { offered, missed, ..Step::default() };
+        let steps = vec![step(100, None), step(missed_at, Some("slow".into())), step(200, None)];
+        let figures = vec![Figure::new("highest rate", "requests/s", 200.0, Better::Higher)];
+        verdict(vec![Run { figures, steps, ..run(OURS, 0, 10, 1000) }])
+    };
+    assert!(search(200).ends_with("also missed a trial at or below the load that it held."));
+    assert_eq!(search(400), "The highest rate is 200 requests/s.");
+}
+
+#[test]
 fn a_server_that_never_ran_neither_wins_nor_loses() {
     let dead = Run { error: Some("died".to_owned()), operations: Vec::new(), ..paced(OURS, 0, 0) };
     assert_eq!(verdict(vec![dead.clone()]), "There is no result: the run ended early.");
@@ -250,9 +270,8 @@ fn a_measure_that_is_picked_from_several_needs_stronger_evidence() {
 fn more_rounds_are_advised_if_all_rounds_point_the_same_way() {
     assert_eq!(
         verdict(rounds(&[1000; 3], &[100, 500, 800])),
-        "The difference between Ringbolt's put p99 and etcd's is within the noise (1.2 to 10 times \
-         lower over three rounds), but every round points the same way, so more --rounds may \
-         settle it."
+        "Ringbolt's put p99 was 1.2 to 10 times lower than etcd's in three rounds, which is too \
+         few to rule out chance; --rounds 7 may settle it."
     );
     let mut runs = figures("fixed measures", &[("a", 100.0, 90.0), ("b", 2.0, 1.0)]);
     runs[1].figures[0].value = 10.0;
