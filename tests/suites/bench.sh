@@ -266,6 +266,7 @@ check_tls_and_auth() { # check_tls_and_auth PRODUCT: with JWTs, which are longer
     ! grep -q s3cret "$REPORT" "$WORK/out" || fail "the password is in a report"
     bench 0 compare --server "a=$url" --server "b=$ENDPOINT" "${tls[@]}" --rounds 1 put --total=5 --user bench:s3cret
     holds '(.runs | length == 2) and any(.warnings[]; contains("same cluster"))'
+    says 'over TLS'
     bench 1 --endpoints "$url" "${tls[@]}" --user bench:wrong put
     says 'authentication failed'
     bench 1 --endpoints "$url" "${tls[@]}" --user bench put --prefix /other/ <<<s3cret
@@ -390,6 +391,26 @@ check_compared_reads() { # a fresh server is given keys to read: 1 000 of 256 by
     holds '[.runs[].figures[] | select(.name == "response size") | .value] | length >= 2 and all(. > 256000)'
 }
 
+check_transports() { # one report has both, each with its own floor
+    bench 0 compare --ringbolt "$OUR_SERVER" --servers ringbolt --directory "$WORK/compare" --rounds 3 \
+        put --rate 100 --total 5 --port $((CLIENT_PORT + 2)) --transport tcp,unix --rounds 1 --plot "$WORK/both.svg"
+    holds '[.runs[].parameters.transport] == ["TCP", "Unix socket"] and .runs[1].baseline == .runs[0].server'
+    says 'over TCP and a Unix socket; values: random, 8 B; keys: 1'
+    says 'a paced Unix socket echo has'
+    grep -q 'put over TCP and a Unix socket' "$WORK/both.svg" || fail "the plot lacks the transports"
+}
+
+check_wrong_programs() { # no report may name a product that was not measured
+    local common=(--directory "$WORK/compare" --port $((CLIENT_PORT + 2)) --rounds 1 put --total 1)
+    mkdir "$WORK/links"
+    ln -s "$(realpath "$OUR_SERVER")" "$WORK/links/etcd"
+    # With this flag, the endpoint serves no /metrics.
+    PATH=$WORK/links:$PATH bench 1 compare --ringbolt "$OUR_SERVER" --etcd etcd --etcd-separate-http "${common[@]}"
+    says 'is Ringbolt, not etcd'
+    [ ! -e "$REPORT" ] || fail "there is a report about the wrong program"
+    is_quick || { bench 1 compare --ringbolt "$PEERS_DIR/bin/etcd" --servers ringbolt "${common[@]}"; says 'is not Ringbolt'; }
+}
+
 check_default_comparison() { # its verdict comes first
     "$BENCH" compare --ringbolt "$OUR_SERVER" --etcd "$PEERS_DIR/bin/etcd" --directory "$WORK/compare" \
         --port $((CLIENT_PORT + 2)) --json "$REPORT" >"$WORK/out" 2>"$WORK/progress" || ended 0 $?
@@ -446,6 +467,8 @@ check_comparisons() {
     check_saved_report
     check_released_report
     check_compared_reads
+    check_transports
+    check_wrong_programs
     check_stalls
     is_quick || check_default_comparison
 }

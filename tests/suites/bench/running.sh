@@ -53,6 +53,44 @@ check_running_servers() {
     says 'gone: cannot connect.* check --server'
 }
 
+check_names() {
+    bench 1 compare --server "etcd-3.7=$ENDPOINT" --server "new=$ENDPOINT"
+    says "$ENDPOINT is Ringbolt, not etcd"
+    bench 1 compare --server "etcd=$OTHER" --server "Ringbolt=$OTHER"
+    says "$OTHER is not Ringbolt"
+}
+
+check_gate() { # no machine is slow or fast enough to change these results
+    local one=(compare --server "Ringbolt=$ENDPOINT")
+    bench 0 "${one[@]}" --max-p50 100s put --total 20
+    holds '.gate.result == "passed" and (.runs | length == 8)'
+    bench 1 "${one[@]}" --max-p50 1us put --total 20
+    holds '.gate.result == "failed" and (.runs | length == 16)'
+    says 'where at most 1 us is allowed'
+    bench 4 "${one[@]}" --max-p99 100s --rounds 1 put --total 100
+    says 'needs 1000 samples.* --rounds 60'
+    bench 0 "${one[@]}" --max-p99 100s --rounds 1 put --total 100 --rounds 60
+    holds '.runs | length == 10'
+    bench 1 "${one[@]}" --strict
+    says 'nothing to judge'
+    is_quick || check_slowed_server
+}
+
+check_slowed_server() { # it is frozen for nine tenths of the time
+    local freezer
+    while kill -STOP "$SERVER_PID"; do
+        sleep 0.09
+        kill -CONT "$SERVER_PID"
+        sleep 0.01
+    done 2>/dev/null &
+    freezer=$!
+    bench 1 compare --strict --server "old=$OTHER" --server "new=$ENDPOINT" put --rate 200 --total 100
+    kill $freezer
+    wait $freezer || true
+    kill -CONT "$SERVER_PID"
+    holds 'any(.gate.checks[]; .baseline == "old" and .result == "failed")'
+}
+
 check_load() {
     bench 0 load --endpoints "$ENDPOINT" --workload get --duration 100ms
     holds 'any(.warnings[]; contains("measures misses")) and (.verdict | contains("found no key"))'
@@ -70,6 +108,8 @@ check_two_running_servers() {
     start_twins
     check_two_clusters_are_not_merged
     check_running_servers
+    check_names
+    check_gate
     check_load
     kill_server
     SERVER_PID=$OTHER_PID kill_server
