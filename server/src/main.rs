@@ -85,12 +85,8 @@ fn serve(input: &Input<'_>) -> ExitCode {
             if let Err(error) = log::open(&config.log) {
                 return early_exit::invalid_setting(&error, format);
             }
-            start::run(
-                *config,
-                &notices,
-                secret::of_arguments(input.arguments),
-                &start::log_summary,
-            )
+            let command_line = secret::of_arguments(input.arguments);
+            start::run(*config, &notices, command_line, None, &start::log_summary)
         }
     }
 }

@@ -1,6 +1,8 @@
 //! Tests `ringbolt dev`: what it prints, how it ends, what its command inherits, and that it leaves
 //! nothing behind. Each test has its own directory as `TMPDIR`.
 
+mod reset;
+
 use std::ffi::OsStr;
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -137,7 +139,7 @@ fn it_serves_on_a_private_socket_until_a_signal() {
         let [store] = &stores_in(&dir)[..] else { panic!("{:?}", stores_in(&dir)) };
         assert_eq!(dev.socket().parent(), Some(&**store));
         assert_eq!(store.metadata().unwrap().permissions().mode() & 0o777, 0o700);
-        assert_eq!(listeners(dev.store()), 1);
+        assert_eq!(listeners(dev.store()), 2, "one for clients, and one for resets");
         dev.signal(Signal::HUP);
         assert_eq!(dev.put(), 2);
         dev.signal(signal);
@@ -180,9 +182,53 @@ fn a_port_becomes_the_endpoint() {
     let dir = Harness::new("dev-port");
     let dev = Dev::start(&dir, &["--port", "0", "--", "sh", "-c", IDLE]);
     let port = dev.endpoint.strip_prefix("http://127.0.0.1:").unwrap();
-    let mut stream = TcpStream::connect(("127.0.0.1", port.parse().unwrap())).unwrap();
-    stream.write_all(b"GET /health HTTP/1.0\r\n\r\n").unwrap();
-    assert!(std::io::read_to_string(stream).unwrap().contains(r#""health":"true""#));
+    let request = |request: &str| {
+        let mut stream = TcpStream::connect(("127.0.0.1", port.parse().unwrap())).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        std::io::read_to_string(stream).unwrap()
+    };
+    assert!(request("GET /health HTTP/1.0\r\n\r\n").contains(r#""health":"true""#));
+    let members = request("POST /v3/cluster/member/list HTTP/1.0\r\nContent-Length: 2\r\n\r\n{}");
+    assert!(members.contains(&format!(r#""clientURLs":["{}"]"#, dev.endpoint)), "{members}");
+}
+
+/// With these variables, etcdctl would use TLS on the socket, or look up another cluster.
+#[test]
+fn the_variables_of_a_real_cluster_are_dropped() {
+    let dir = Harness::new("dev-variables");
+    let variables = ["CACERT", "DISCOVERY_SRV", "USER"].map(|it| (format!("ETCDCTL_{it}"), "x"));
+    let mut launcher = command(&dir, &["--", "sh", "-c", "env | grep =x$"]);
+    let output = launcher.envs(variables.clone()).output().unwrap();
+    assert_eq!(text(&output.stdout), "ETCDCTL_USER=x\n");
+    let mut launcher = command(&dir, &[]);
+    launcher.envs(variables);
+    let mut dev = Dev::spawn(launcher).ready();
+    assert_eq!([dev.line(), dev.line()][1], "unset ETCDCTL_CACERT ETCDCTL_DISCOVERY_SRV");
+}
+
+/// The parent is a shell, which is killed. Standard error closes when all its descendants are gone.
+#[test]
+fn it_can_end_with_its_parent() {
+    let dir = Harness::new("dev-parent");
+    for command in ["", r#"-- sh -c "trap 'echo TERM; exit' TERM; $1""#] {
+        let mut parent = shell(&dir, &format!(r#""$0" dev --end-with-parent {command}; :"#));
+        parent.arg(IDLE);
+        let mut dev = Dev::spawn(parent).ready();
+        dev.signal(Signal::KILL);
+        assert_eq!(dev.line() == "TERM", !command.is_empty());
+        dev.end();
+        assert_eq!(dir.tree(), []);
+    }
+}
+
+/// Go and Python start processes from threads that may end long before the test does.
+#[test]
+fn the_end_of_a_thread_is_not_that_of_the_parent() {
+    let dir = Harness::new("dev-thread");
+    let start = || Dev::start(&dir, &["--end-with-parent"]);
+    let mut dev = std::thread::scope(|scope| scope.spawn(start).join().unwrap());
+    std::thread::sleep(std::time::Duration::from_millis(200));
+    assert_eq!((dev.put(), dev.child.try_wait().unwrap()), (2, None));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 //! directory was only moved and comes back, the server must resume.
 
 use std::io::{Read, Write};
+use std::os::unix::net::UnixStream;
 
 use prost::Message;
 use ringbolt_proto::etcdserverpb::SnapshotResponse;
@@ -29,7 +30,11 @@ pub(crate) fn log_in(server: &Server, password: &str) -> Result<String, String> 
 }
 
 pub(crate) fn save(server: &Server, token: Option<&str>) -> Result<Vec<u8>, String> {
-    let (mut call, mut file) = (Call::start(server.connect(), Name::Snapshot, token, &[]), vec![]);
+    download(server.connect(), token)
+}
+
+pub(crate) fn download(from: UnixStream, token: Option<&str>) -> Result<Vec<u8>, String> {
+    let (mut call, mut file) = (Call::start(from, Name::Snapshot, token, &[]), vec![]);
     loop {
         match call.next_response() {
             Ok(message) => file.extend(SnapshotResponse::decode(message).expect("a part").blob),

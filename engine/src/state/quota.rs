@@ -13,7 +13,7 @@ const PUT_COST_BYTES: u64 = 256;
 /// The cost of a lease grant, as in etcd. Unit: bytes.
 const GRANT_COST_BYTES: u64 = 64;
 /// The key that the Kubernetes compactor updates before each compaction. Its value is a revision.
-const COMPACT_REV_KEY: &str = "compact_rev_key";
+pub const COMPACT_REV_KEY: &str = "compact_rev_key";
 const COMPACT_REV_VALUE_BYTES_MAX: usize = 64;
 /// etcd's default quota. Unit: bytes.
 const QUOTA_DEFAULT_BYTES: u64 = 2 * 1024 * 1024 * 1024;

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::contents::InitialContents;
 use super::memory_limit::MemoryLimit;
 use crate::lease::ttl_min_s;
 use crate::limits::WHOLE_PATCHES_DIVISOR;
@@ -146,6 +147,8 @@ pub struct ReplicaConfig {
     /// For the simulation: entries are applied one key at a time, and each such step takes this
     /// long.
     pub slow_slices: Option<Duration>,
+    /// What a new keyspace in `Mode::Memory` begins with. It must never get a peer.
+    pub initial_contents: Option<InitialContents>,
     /// Bootstrap and membership.
     pub cluster: ClusterConfig,
 }
@@ -212,6 +215,7 @@ impl ReplicaConfig {
             always_unloads: false,
             on_directory_gone: |_| (),
             slow_slices: None,
+            initial_contents: None,
             cluster: ClusterConfig::default(),
         }
     }

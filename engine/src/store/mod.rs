@@ -59,6 +59,7 @@
 mod bootstrap;
 pub(crate) mod checkpoint_files;
 pub(crate) mod config;
+mod contents;
 pub(crate) mod copy;
 mod follow;
 pub(crate) mod force;
@@ -80,6 +81,7 @@ pub(crate) mod set_aside;
 pub(crate) mod startup;
 pub(crate) mod storage;
 
+pub use contents::InitialContents;
 pub use follow::ACCEPT_LOSS_FILE;
 pub use jump::{Jump, clock_revision};
 pub use marker::{COPY_FILE, FORCED_FILE};

@@ -30,7 +30,7 @@ use super::next_file::{self, Replayed};
 use super::plan::{self, Facts, Step};
 use super::preload::{self, Preloaded};
 use super::replay::{self, replay};
-use super::{bootstrap, checkpoint_files, copy, mixed, set_aside, storage};
+use super::{bootstrap, checkpoint_files, contents, copy, mixed, set_aside, storage};
 use crate::advice;
 use crate::checkpoint::{self, LoadError};
 use crate::corruption::Corruption;
@@ -266,6 +266,7 @@ async fn open_and_replay(
         let mut history = storage::history(&recovered);
         let replay_time = preloaded.as_ref().map(|it| it.replay_time).unwrap_or_default();
         let mut state = load_state(io, config, &recovered, &file, preloaded).await?;
+        contents::fill(&mut state, config, &wal).await?;
         if file.phase == Phase::Founding && history.is_none() && recovered.checkpoint.is_none() {
             history = Some(seed(&wal, &mut state, &mut recovered, &file.members).await?);
         }

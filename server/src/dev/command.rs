@@ -14,11 +14,30 @@ use rustix::process::{Pid, Signal, getppid, set_parent_process_death_signal};
 /// The first argument of that child. The supervisor's process id and the command follow.
 pub const ROLE: &str = "dev-command";
 
+/// etcdctl's variables that would make it use TLS on the store's socket, or find another cluster.
+const CONFLICTING_VARIABLES: [&str; 7] = [
+    "ETCDCTL_CACERT",
+    "ETCDCTL_CERT",
+    "ETCDCTL_KEY",
+    "ETCDCTL_INSECURE_TRANSPORT",
+    "ETCDCTL_INSECURE_SKIP_TLS_VERIFY",
+    "ETCDCTL_DISCOVERY_SRV",
+    "ETCDCTL_DISCOVERY_SRV_NAME",
+];
+
+/// The variables of this process that would keep a client from reaching the store.
+pub fn conflicting_variables() -> Vec<&'static str> {
+    CONFLICTING_VARIABLES.into_iter().filter(|name| std::env::var_os(name).is_some()).collect()
+}
+
 /// Starts `command` with the supervisor's streams and environment, and with `endpoint`. Call this
 /// on the main thread, because the command gets its SIGTERM when the calling thread ends.
 pub fn spawn(command: &[OsString], endpoint: &str) -> io::Result<Child> {
     let mut child = super::child(ROLE);
     child.arg(std::process::id().to_string()).args(command);
+    for name in conflicting_variables() {
+        child.env_remove(name);
+    }
     child.env("ETCDCTL_ENDPOINTS", endpoint).spawn()
 }
 

@@ -16,6 +16,8 @@ use super::limits::SHARED_MEMORY_FREE_BYTES_MIN;
 use crate::config::limits::SOCKET_PATH_BYTES_MAX;
 
 const SOCKET: &str = "etcd.sock";
+const CONTROL_SOCKET: &str = "dev.sock";
+const NAME_PREFIX: &str = "ringbolt-";
 const DATA: &str = "data";
 const SHARED_MEMORY: &str = "/dev/shm";
 
@@ -41,7 +43,7 @@ impl Directories {
     /// # Errors
     /// The cause and the next step.
     pub fn create() -> Result<Directories, String> {
-        let name = format!("ringbolt-{:010x}", process::seed() >> 24);
+        let name = format!("{NAME_PREFIX}{:010x}", process::seed() >> 24);
         let preferred = std::path::absolute(std::env::temp_dir()).map(|it| it.join(&name));
         let path = preferred.ok().filter(|path| suits_a_url(&path.join(SOCKET)));
         let path = path.unwrap_or_else(|| Path::new("/tmp").join(&name));
@@ -77,9 +79,16 @@ impl Directories {
     /// What stays behind, and why.
     pub fn remove(&self) -> Result<(), String> {
         let in_memory = self.in_memory.as_ref().map_or(Ok(()), |it| it.remove(&[DATA]));
-        let own: &[&str] = if self.in_memory.is_some() { &[SOCKET] } else { &[SOCKET, DATA] };
-        self.temporary.remove(own).and(in_memory)
+        let mut own = vec![SOCKET, CONTROL_SOCKET];
+        own.extend(self.in_memory.is_none().then_some(DATA));
+        self.temporary.remove(&own).and(in_memory)
     }
+}
+
+/// The control socket beside `socket`, if that has the path of a throw-away store's socket.
+pub fn control_socket(socket: &Path) -> Option<PathBuf> {
+    let is_in_ours = socket.parent()?.file_name()?.to_str()?.starts_with(NAME_PREFIX);
+    (is_in_ours && socket.ends_with(SOCKET)).then(|| socket.with_file_name(CONTROL_SOCKET))
 }
 
 impl Directory {

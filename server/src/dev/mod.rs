@@ -9,10 +9,14 @@
 //! signal to the process group reaches the store, which therefore serves while the command cleans
 //! up. If the supervisor is killed, the store removes its files and ends, and the kernel sends
 //! SIGTERM to the command.
+//!
+//! `ringbolt dev reset` is a separate process, which asks the store to restore its `baseline`.
 
+mod baseline;
 mod command;
 mod directories;
 mod limits;
+mod reset;
 mod store;
 mod supervisor;
 
@@ -23,7 +27,7 @@ use std::process::{Command, ExitCode};
 
 use ringbolt_connect::text::printable;
 
-use crate::cli;
+use crate::cli::{self, dev::Options};
 use crate::config::Personality;
 
 /// Runs `ringbolt dev` or one of its two children, if `words` are the command line of one.
@@ -42,9 +46,10 @@ pub fn run(words: &[OsString]) -> Option<ExitCode> {
     }
 }
 
-fn with_options(words: &[OsString], run: fn(&cli::dev::Options) -> ExitCode) -> ExitCode {
+fn with_options(words: &[OsString], run: fn(&Options) -> ExitCode) -> ExitCode {
     match cli::dev::parse(words) {
         Ok(options) if options.wants_help => print_help(),
+        Ok(Options { reset: Some(reset), .. }) => reset::run(reset.endpoint.as_deref()),
         Ok(options) => run(&options),
         Err(error) => {
             complain(&error);

@@ -6,10 +6,12 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Write};
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
 use std::process::{Child, ExitCode, ExitStatus};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Instant;
 
+use ringbolt_connect::text::printable;
 use ringbolt_io::error_text;
 use rustix::process::{self, DumpableBehavior, Pid, Signal};
 use signal_hook::consts::{SIGALRM, SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
@@ -17,7 +19,7 @@ use signal_hook::iterator::SignalsInfo;
 use signal_hook::iterator::exfiltrator::WithRawSiginfo;
 
 use super::directories::Directories;
-use super::limits::{END_TIME_MAX, EVENTS_MAX};
+use super::limits::{END_TIME_MAX, EVENTS_MAX, PARENT_POLL_INTERVAL};
 use super::store::{self, Report};
 use super::{command, complain};
 use crate::cli::dev::Options;
@@ -38,6 +40,8 @@ enum Event {
     Report(Report),
     /// The store's socket has closed, so its process is ending.
     StoreEnded,
+    /// Sent only with `--end-with-parent`.
+    ParentEnded,
 }
 
 /// How the supervisor ends.
@@ -83,6 +87,9 @@ pub fn run(options: &Options) -> ExitCode {
 impl Supervisor {
     fn start(options: &Options) -> io::Result<Supervisor> {
         let (sender, events) = sync_channel(EVENTS_MAX);
+        if options.ends_with_parent {
+            report_end_of_parent(sender.clone())?;
+        }
         let terminal = Terminal::watch();
         // Leave an ignored signal without a handler, so that the command inherits the disposition
         // "ignore", as `nohup` sets it.
@@ -114,7 +121,12 @@ impl Supervisor {
                     if !options.command.is_empty() {
                         return self.run_command(&options.command, &tcp.unwrap_or(socket));
                     }
-                    announce(&socket, tcp.as_deref());
+                    // A parent that ended before this process could look at it has left only this
+                    // sign: nobody reads the endpoint.
+                    let announced = announce(&socket, tcp.as_deref(), options);
+                    if options.ends_with_parent && announced.is_err() {
+                        return Ending::Code(0);
+                    }
                     is_ready = true;
                 }
                 Some(Event::Signal { number: SIGHUP, .. })
@@ -132,6 +144,7 @@ impl Supervisor {
                 }) => {
                     return Ending::Signal(number);
                 }
+                Some(Event::ParentEnded) => return Ending::Code(0),
                 Some(Event::StoreEnded) | None => return self.store_failure(""),
                 Some(_) => {}
             }
@@ -158,8 +171,10 @@ impl Supervisor {
                         send(&command, number);
                     }
                 }
-                Some(Event::StoreEnded) => {
-                    failure = Some(self.store_failure(", so the command gets SIGTERM"));
+                Some(ended @ (Event::StoreEnded | Event::ParentEnded)) => {
+                    if matches!(ended, Event::StoreEnded) {
+                        failure = Some(self.store_failure(", so the command gets SIGTERM"));
+                    }
                     send(&command, SIGTERM);
                     deadline = Some(Instant::now() + END_TIME_MAX);
                 }
@@ -228,6 +243,19 @@ fn report_signals(numbers: impl Iterator<Item = i32>, events: SyncSender<Event>)
     forward("signals", std::iter::repeat_with(wait).flatten(), events)
 }
 
+/// An orphan gets a new parent, and asking for it works on every kernel. `PR_SET_PDEATHSIG` would
+/// fire as soon as the thread that has started this process ends, which Go's and Python's do.
+fn report_end_of_parent(events: SyncSender<Event>) -> io::Result<()> {
+    let parent = process::getppid();
+    let wait = move || {
+        while process::getppid() == parent {
+            std::thread::sleep(PARENT_POLL_INTERVAL);
+        }
+        Event::ParentEnded
+    };
+    forward("parent", std::iter::once_with(wait), events)
+}
+
 /// Spawns a thread that waits for the events of `source`.
 fn forward(
     name: &str,
@@ -258,24 +286,28 @@ fn send(child: &Child, signal: i32) {
 }
 
 /// Prints the lines to paste. Without a terminal, they are a script for a shell.
-fn announce(socket: &str, tcp: Option<&str>) {
+fn announce(socket: &str, tcp: Option<&str>, options: &Options) -> io::Result<()> {
     let endpoint = tcp.unwrap_or(socket);
     let export = format!("export ETCDCTL_ENDPOINTS={endpoint}");
     let flag = format!("--etcd-servers={endpoint}");
+    let conflicting = command::conflicting_variables();
+    let unset = (!conflicting.is_empty()).then(|| format!("unset {}\n", conflicting.join(" ")));
     let text = if io::stdout().is_terminal() {
         let mut summary = Summary { headline: summary::headline(), rows: Vec::new() };
         summary.add("Clients", tcp.into_iter().chain([socket]).map(str::to_owned));
         summary.add("Data", ["in memory; Ctrl-C stops the store and discards all of it".into()]);
+        let source = |file: &PathBuf| format!("from {}", printable(&file.to_string_lossy()));
+        summary.add("", options.from.as_ref().map(source));
         let hint = "needs a TCP port: add --port 0";
         summary.add("Status", [tcp.map_or(hint.to_owned(), |url| format!("{url}/ui"))]);
         let summary = Style::new(true).summary(&summary);
+        let unset = unset.map(|line| format!("  {line}")).unwrap_or_default();
         format!(
-            "{summary}For etcdctl, in another terminal:\n  {export}\n  \
+            "{summary}For etcdctl, in another terminal:\n  {export}\n{unset}  \
              etcdctl put greeting hello\n\nFor kube-apiserver:\n  {flag}\n\n"
         )
     } else {
-        format!("{export}\n# kube-apiserver {flag}\n")
+        format!("{export}\n# kube-apiserver {flag}\n{}", unset.unwrap_or_default())
     };
-    // A script may have read what it needs and closed the pipe.
-    let _closed = io::stdout().write_all(text.as_bytes());
+    io::stdout().write_all(text.as_bytes())
 }

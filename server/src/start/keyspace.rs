@@ -21,7 +21,7 @@ use super::listen::{accept, connections_max};
 use super::ports::{PortContexts, connect_shard, port_contexts, usage_source};
 use super::replica::replica_config;
 use super::shard::Shard;
-use super::sockets::Sockets;
+use super::sockets::{Endpoints, Sockets};
 use super::summary::Serving;
 use super::{Report, events, fullness_log, rescue, signals, startup_log};
 use crate::api::metrics::Metrics;
@@ -116,7 +116,7 @@ async fn start_and_serve(
     let metrics_port: Vec<_> = sockets.metrics.into_iter().map(Rc::new).collect();
     let early_probes =
         EarlyProbes::serve(io, config, &shard.settings.handshakes, index, &metrics_port);
-    let replica = start_replica(shard, index).await?;
+    let replica = start_replica(shard, index, &sockets.endpoints).await?;
     drop(early_probes);
     replica.members().tell_log();
     let metrics = Metrics::new(config, keyspace, io.engine_name(), shard.settings.tls.clone());
@@ -169,11 +169,18 @@ async fn start_and_serve(
     })
 }
 
-async fn start_replica(shard: &Shard, index: usize) -> Result<Rc<Replica>, Report> {
+async fn start_replica(
+    shard: &Shard,
+    index: usize,
+    endpoints: &Endpoints,
+) -> Result<Rc<Replica>, Report> {
     let config = &shard.settings.config;
     let keyspace = &config.keyspaces[index];
     let mut settings = replica_config(config, keyspace, &shard.settings.bootstrap);
     settings.memory_limit.clone_from(&shard.settings.memory_limit);
+    if let Some(throw_away) = &shard.settings.throw_away {
+        throw_away.adapt(&mut settings, endpoints);
+    }
     let network = shard.networks.get(&keyspace.name);
     let watch = fullness_log::watch_start(shard.io.clone(), settings.memory_limit.clone());
     let watch = shard.io.spawn("start-memory", watch);
@@ -229,6 +236,9 @@ impl RunningKeyspace {
         }));
         tasks.push(io.spawn("fullness", fullness_log::run(io.clone(), self.replica.clone())));
         tasks.push(io.spawn("limits", contexts.store.clone().review_limits()));
+        if let Some(throw_away) = &shard.settings.throw_away {
+            tasks.push((throw_away.spawn_task)(io, self.replica.clone()));
+        }
         if log::tells_people() {
             tasks
                 .push(io.spawn("events", events::report_changes(io.clone(), self.replica.clone())));

@@ -34,9 +34,11 @@ mod startup_log;
 mod stop;
 mod successor;
 pub mod summary;
+mod throw_away;
 mod tracers;
 
 pub use signals::{ignore_like_go, reraise};
+pub use throw_away::ThrowAway;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -139,12 +141,13 @@ pub fn run(
     config: Config,
     notices: &[Notice],
     command_line: Vec<String>,
+    throw_away: Option<ThrowAway>,
     on_ready: OnReady<'_>,
 ) -> ExitCode {
     for notice in notices {
         log::write(notice);
     }
-    match serve(&config, command_line, on_ready) {
+    match serve(&config, command_line, throw_away, on_ready) {
         Ok(ending) => {
             log::tell("stopped");
             log::flush();
@@ -167,12 +170,9 @@ pub fn run(
 fn serve(
     config: &Config,
     command_line: Vec<String>,
+    throw_away: Option<ThrowAway>,
     on_ready: OnReady<'_>,
 ) -> Result<Ending, FatalError> {
-    let exhausted = |error: String| {
-        let next = "check the limits on threads, memory and open files with: ulimit -a";
-        Kind::Resources.refuse(error, next)
-    };
     let (sender, reports) = channel();
     let reloader = Reloader::new();
     signals::spawn_listener(sender.clone(), reloader.clone())
@@ -223,6 +223,7 @@ fn serve(
         tracers,
         seed: 0,
         cpus,
+        throw_away,
     };
     let shards = spawn_shards(&template, &sender).map_err(exhausted)?;
     memory_limit::purge_in_background(template.memory_limit.clone());
@@ -255,6 +256,11 @@ fn prefix_limits(config: &Config, reloader: &Reloader) -> LimitSource {
         Ok(new)
     });
     limits
+}
+
+fn exhausted(error: String) -> Refusal {
+    let next = "check the limits on threads, memory and open files with: ulimit -a";
+    Kind::Resources.refuse(error, next)
 }
 
 fn bootstrap_failed(refusal: &Refusal) {

@@ -20,7 +20,7 @@ use super::limits::{HANDOFFS_MAX, PEER_MESSAGES_MAX, SHARD_COMMANDS_MAX, STOP_TI
 use super::listen::accept_peers;
 use super::ports::remote_settings;
 use super::sockets::bind_all;
-use super::{Mailboxes, Report, ShardCommand, ShardHandle, stop};
+use super::{Mailboxes, Report, ShardCommand, ShardHandle, ThrowAway, stop};
 use crate::api::auth::AuthSettings;
 use crate::api::metrics::executors;
 use crate::budget::Budget;
@@ -68,6 +68,8 @@ pub struct ShardConfig {
     pub seed: u64,
     /// The CPU of each shard, or empty if shards are not pinned.
     pub cpus: Vec<usize>,
+    /// Set only by `ringbolt dev`.
+    pub throw_away: Option<ThrowAway>,
 }
 
 /// What the keyspaces of a shard share.
