@@ -77,14 +77,18 @@ add_etcd_tools() { # they are static, and need no library
 }
 
 add_system_files() { # a container runtime mounts its own /etc/hosts and /etc/resolv.conf
+    local account
     mkdir -p "$ROOTFS"/{dev,etc,proc,run,sys,var/lib}
     mkdir -m 1777 "$ROOTFS/tmp"
-    mkdir -m 0700 "$ROOTFS/var/lib/etcd"
+    # As in etcd's image, any user can enter the working directory and reach a volume below it.
+    mkdir "$ROOTFS/var/lib/etcd"
     printf '%s\n' 'passwd: files' 'group: files' 'hosts: files dns' >"$ROOTFS/etc/nsswitch.conf"
     printf '%s\n' '127.0.0.1 localhost' '::1 localhost' >"$ROOTFS/etc/hosts"
     echo 'multi on' >"$ROOTFS/etc/host.conf" # all addresses of a name in /etc/hosts, not the first
-    echo 'root:x:0:0:root:/:/sbin/nologin' >"$ROOTFS/etc/passwd"
-    echo 'root:x:0:' >"$ROOTFS/etc/group"
+    for account in root:0 nonroot:65532 nobody:65534; do # the names that `--user` may give
+        echo "${account%:*}:x:${account#*:}:${account#*:}::/:/sbin/nologin" >>"$ROOTFS/etc/passwd"
+        echo "${account%:*}:x:${account#*:}:" >>"$ROOTFS/etc/group"
+    done
 }
 
 add_licences() {

@@ -40,6 +40,8 @@ unpack() { # sets CONFIG
 
 check_files() {
     local file
+    file=$(find "$ROOTFS" -mindepth 1 ! -type l \( ! -perm -o=r -o -perm -u=x ! -perm -o=x \))
+    [ -z "$file" ] || fail "a user other than root cannot use $file"
     [ "$(stat -c %a "$ROOTFS/tmp")" = 1777 ] || fail "the image has no /tmp for every user"
     for file in LICENSE THIRD-PARTY-NOTICES; do
         [ -s "$ROOTFS/usr/share/doc/ringbolt/$file" ] || fail "the image lacks $file"
