@@ -22,7 +22,7 @@ const KEEPALIVE: TcpKeepalive =
 const UNPACED_CONGESTION_CONTROL: &[u8] = b"reno";
 
 /// Whether a socket is in blocking mode. epoll needs non-blocking sockets. io_uring needs blocking
-/// ones: it does the waiting itself, but fails with EAGAIN on a non-blocking socket.
+/// streams: it does the waiting itself, but fails with EAGAIN on a non-blocking socket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Blocking {
     Yes,

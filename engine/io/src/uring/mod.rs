@@ -4,7 +4,8 @@
 //! ```text
 //! submit ─┬─ disk op ─────────► request on the ring; a durable buffered write: helper thread
 //!         ├─ send ────────────► queued on its stream; one batch per stream and turn
-//!         ├─ receive, accept ─► served from the socket's inbox, which a request fills
+//!         ├─ receive ─────────► served from the socket's inbox, which a request fills
+//!         ├─ accept ──────────► a non-blocking call, repeated when a poll reports an arrival
 //!         └─ fs call ─────────► helper thread ──► completions ──► wakeup (eventfd, ring poll)
 //! park: queue send batches ──► enter ──► reap CQEs ──► serve the affected sockets ──► completions
 //! ```
@@ -163,9 +164,9 @@ impl Driver for Uring {
         address: &Address,
         options: &ListenOptions,
     ) -> io::Result<(HandleId, Address)> {
-        let bound = listen(address, options, Blocking::Yes)?;
+        let bound = listen(address, options, Blocking::No)?;
         let address = bound.address.clone();
-        let listener = Entry::Listener(ListenerState::new(bound));
+        let listener = Entry::Listener(ListenerState::new(bound)?);
         Ok((self.state.borrow_mut().handles.insert(listener), address))
     }
 
@@ -291,10 +292,6 @@ impl State {
                 let handle = *handle;
                 self.received(handle, completion);
             }
-            Request::Accept { handle, .. } => {
-                let handle = *handle;
-                self.accepted(handle, completion);
-            }
             Request::Wake { .. } => {}
             _ => unreachable!("only multishot requests have more completions"),
         }
@@ -315,7 +312,7 @@ impl State {
                 }
             },
             Request::Connect { handle, .. } => self.connected(handle, completion.result()),
-            Request::Accept { handle, .. } => self.accepted(handle, completion),
+            Request::Arrival { handle, .. } => self.arrived(handle, completion.result()),
             Request::Receive { handle, .. } => self.received(handle, completion),
             Request::Send { handle, batch, .. } => self.sent(handle, batch, completion.result()),
             Request::Wake { wakeup } => {

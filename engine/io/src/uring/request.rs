@@ -1,7 +1,7 @@
 //! io_uring requests, which own the memory and descriptors that the kernel uses for them.
 
 use std::collections::VecDeque;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::ptr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ use crate::system::wake::Wakeup;
 /// Starts a disk request on one of the kernel's worker threads (D6). The kernel would first try it
 /// on the shard's thread, where ext4 waits for its journal to update the file's times.
 const ON_WORKER: squeue::Flags = squeue::Flags::ASYNC;
+const READABLE: u32 = libc::POLLIN.cast_unsigned() as u32;
 
 /// One request in flight. Everything its SQE points to is in heap allocations owned by these
 /// fields, so the value itself can be moved.
@@ -36,9 +37,10 @@ pub(super) enum Request {
         socket: Rc<Socket>,
         target: Box<SockAddr>,
     },
-    Accept {
+    /// A poll that completes when a connection waits at a listener.
+    Arrival {
         handle: HandleId,
-        socket: Rc<Socket>,
+        watcher: Rc<OwnedFd>,
     },
     /// A multishot receive into provided buffers.
     Receive {
@@ -116,20 +118,11 @@ impl Request {
             Request::Connect { socket, target, .. } => {
                 opcode::Connect::new(fd(socket), target.as_ptr().cast(), target.len()).build()
             }
-            Request::Accept { socket, .. } => {
-                // Not multishot: a burst of accepts could use up the process's file descriptors,
-                // and the WAL could then not open its next segment.
-                let no_address = ptr::null_mut();
-                let accept = opcode::Accept::new(fd(socket), no_address, ptr::null_mut());
-                accept.flags(libc::SOCK_CLOEXEC).build()
-            }
+            Request::Arrival { watcher, .. } => opcode::PollAdd::new(fd(watcher), READABLE).build(),
             Request::Receive { socket, .. } => opcode::RecvMulti::new(fd(socket), GROUP).build(),
             Request::Send { socket, batch, .. } => batch.entry(socket),
             Request::Wake { wakeup } => {
-                let events = u32::try_from(libc::POLLIN).expect("a flag");
-                opcode::PollAdd::new(types::Fd(wakeup.event().as_raw_fd()), events)
-                    .multi(true)
-                    .build()
+                opcode::PollAdd::new(fd(&wakeup.event()), READABLE).multi(true).build()
             }
         }
     }

@@ -9,7 +9,6 @@
 //! - R3 The ring is dropped only when no request is left in flight (`drain`).
 
 use std::io;
-use std::os::fd::{FromRawFd, OwnedFd, RawFd};
 
 use io_uring::{EnterFlags, IoUring, Probe, cqueue, opcode, squeue, types};
 use rustix::event::Timespec;
@@ -96,7 +95,6 @@ impl Ring {
             opcode::Read::CODE,
             opcode::Fsync::CODE,
             opcode::RecvMulti::CODE,
-            opcode::Accept::CODE,
             opcode::Send::CODE,
             opcode::SendMsg::CODE,
             opcode::Connect::CODE,
@@ -192,8 +190,8 @@ impl Ring {
         }
     }
 
-    /// Submits and blocks until there is a completion. A ring always has requests in flight (an
-    /// accept, the wakeup poll), so without `IORING_ENTER_NO_IOWAIT` (Linux 6.15) the kernel
+    /// Submits and blocks until there is a completion. A ring always has requests in flight (the
+    /// wakeup poll at least), so without `IORING_ENTER_NO_IOWAIT` (Linux 6.15) the kernel
     /// accounts an idle shard as iowait. Source: io_uring_enter(2).
     fn submit_and_wait(&self, arguments: &types::SubmitArgs<'_, '_>) -> io::Result<usize> {
         let mut flags = EnterFlags::empty();
@@ -245,11 +243,6 @@ impl Ring {
                 self.enter(None);
             }
             for completion in reaped.drain(..) {
-                if let (Request::Accept { .. }, Ok(number)) =
-                    (self.request(&completion), completion.result())
-                {
-                    drop(adopt(number));
-                }
                 if !completion.more() {
                     drop(self.finish(&completion));
                 }
@@ -262,14 +255,6 @@ impl Drop for Ring {
     fn drop(&mut self) {
         self.drain();
     }
-}
-
-/// Takes ownership of the descriptor that an accept returned.
-pub(super) fn adopt(number: usize) -> OwnedFd {
-    let number = RawFd::try_from(number).expect("the kernel gives small descriptors");
-    // SAFETY: the kernel has just created the descriptor for this accept, so it has no other owner.
-    // JUSTIFICATION: io_uring returns descriptors as plain integers.
-    unsafe { OwnedFd::from_raw_fd(number) }
 }
 
 /// Whether an error of `io_uring_enter` is temporary: a signal, an expired timeout, a full

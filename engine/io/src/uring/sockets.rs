@@ -1,7 +1,7 @@
 //! Socket operations of the io_uring driver.
 //!
-//! A multishot receive fills a stream's inbox, and an accept fills a listener's queue of arrived
-//! connections. Ops are served from those buffers, so cancelling an op loses no data.
+//! A multishot receive fills a stream's inbox. Ops are served from there, so cancelling an op loses
+//! no data. A connection stays in the kernel's backlog until an op accepts it.
 //!
 //! ```text
 //! arm:  Idle ──an op waits: queue──► Armed ──inbox full: cancel──► Stopping
@@ -15,11 +15,12 @@ use std::os::fd::OwnedFd;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use rustix::event::epoll;
 use socket2::Socket;
 
 use super::inbox::Inbox;
 use super::request::{PendingSend, Request, SendBatch};
-use super::ring::{Completion, adopt};
+use super::ring::Completion;
 use super::{Entry, State};
 use crate::driver::{Done, HandleId, Token};
 use crate::limits::{
@@ -33,7 +34,7 @@ use crate::system::sockets::{
     prepare_accepted, prepare_connected, socket_address,
 };
 
-/// The state of a socket's receive or accept request. `Armed` holds the request's index.
+/// The state of a socket's receive or arrival request. `Armed` holds the request's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Arm {
     Idle,
@@ -59,11 +60,15 @@ pub(super) struct StreamState {
 
 /// A listening socket.
 pub(super) struct ListenerState {
-    socket: Rc<Socket>,
+    socket: Socket,
+    /// An epoll instance with only `socket` in it, which the ring polls in the socket's place. A
+    /// request keeps its file open, and the kernel ends the requests of a killed process only some
+    /// time after its exit. The port would accept connections until then, and reset them. epoll
+    /// does not keep a file open.
+    watcher: Rc<OwnedFd>,
     address: Address,
     file: Option<SocketFile>,
     arm: Arm,
-    arrived: VecDeque<Socket>,
     failed: Option<io::Error>,
     accepts: VecDeque<Token>,
 }
@@ -121,36 +126,35 @@ impl State {
         self.serve_accepts(handle);
     }
 
-    pub(super) fn accepted(&mut self, handle: HandleId, completion: &Completion) {
-        let result = completion.result().map(adopt).map(Socket::from);
+    pub(super) fn arrived(&mut self, handle: HandleId, result: io::Result<usize>) {
         let Some(Entry::Listener(listener)) = self.handles.get_mut(handle) else { return };
-        if !completion.more() {
-            listener.arm = Arm::Idle;
-        }
-        match result {
-            Ok(socket) => listener.arrived.push_back(socket),
-            Err(error) if error.raw_os_error() == Some(libc::ECANCELED) => {}
-            Err(error) if is_transient_accept_error(&error) => {}
-            Err(error) => listener.failed = Some(error),
-        }
+        listener.arm = Arm::Idle;
+        listener.failed = result.err().filter(|it| it.raw_os_error() != Some(libc::ECANCELED));
         self.touched.push(handle);
     }
 
+    /// Accepts one connection for each waiting op. Accepting ahead of the ops could use up the
+    /// process's file descriptors, and the WAL could then not open its next segment.
     fn serve_accepts(&mut self, handle: HandleId) {
         loop {
             let Some(Entry::Listener(listener)) = self.handles.get_mut(handle) else { return };
             let Some(token) = listener.accepts.front().copied() else { return };
-            let result = if let Some(socket) = listener.arrived.pop_front() {
-                let client = prepare_accepted(&socket, &listener.address);
-                Ok((socket, client))
-            } else if let Some(error) = listener.failed.take() {
-                Err(error)
-            } else {
-                if listener.arm == Arm::Idle {
-                    let socket = listener.socket.clone();
-                    listener.arm = Arm::Armed(self.ring.queue(Request::Accept { handle, socket }));
+            let accept = || listener.socket.accept4(libc::SOCK_CLOEXEC);
+            let result = match listener.failed.take().map_or_else(accept, Err) {
+                Ok((socket, _)) => {
+                    let client = prepare_accepted(&socket, &listener.address);
+                    Ok((socket, client))
                 }
-                return;
+                Err(error) if is_transient_accept_error(&error) => continue,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    if listener.arm == Arm::Idle {
+                        let request =
+                            Request::Arrival { handle, watcher: listener.watcher.clone() };
+                        listener.arm = Arm::Armed(self.ring.queue(request));
+                    }
+                    return;
+                }
+                Err(error) => Err(error),
             };
             listener.accepts.pop_front();
             self.waiting.remove(&token);
@@ -428,17 +432,22 @@ impl State {
 }
 
 impl ListenerState {
-    pub(super) fn new(bound: Bound) -> ListenerState {
+    pub(super) fn new(bound: Bound) -> io::Result<ListenerState> {
         let Bound { socket, address, file } = bound;
-        ListenerState {
-            socket: Rc::new(socket),
+        let watcher = epoll::create(epoll::CreateFlags::CLOEXEC).and_then(|watcher| {
+            epoll::add(&watcher, &socket, epoll::EventData::new_u64(0), epoll::EventFlags::IN)?;
+            Ok(watcher)
+        });
+        let watcher = watcher.inspect_err(|_| file.iter().for_each(SocketFile::remove))?;
+        Ok(ListenerState {
+            socket,
+            watcher: Rc::new(watcher),
             address,
             file,
             arm: Arm::Idle,
-            arrived: VecDeque::new(),
             failed: None,
             accepts: VecDeque::new(),
-        }
+        })
     }
 }
 
