@@ -26,6 +26,7 @@ use crate::limits::{
 pub use crate::system::accounts::{group_id, user_id};
 pub use crate::system::purge::{purge_in_background, purge_soon};
 pub use crate::system::record_lock::lock_records;
+use crate::system::seccomp::Feature;
 use crate::time::WallTime;
 
 /// Reads the wall clock, also without a shard.
@@ -97,6 +98,9 @@ pub fn default_host() -> Option<Ipv4Addr> {
 /// Adds `increment` to the nice value of the calling thread. On failure the priority is unchanged.
 pub fn lower_thread_priority(increment: i32) {
     const NICE_MAX: i32 = 19;
+    if Feature::CpuPriority.is_fatal() {
+        return;
+    }
     // Relative to the current nice value, since the whole process may already be niced.
     let own = rustix::process::getpriority_process(None).unwrap_or_default();
     let nice = (own + increment).min(NICE_MAX);

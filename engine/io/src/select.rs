@@ -4,14 +4,13 @@ use std::fmt;
 use std::fs;
 use std::rc::Rc;
 use std::str::FromStr;
+use std::sync::{Mutex, Once, PoisonError};
 use std::thread;
-
-use procfs::FromRead;
-use procfs::process::Status;
 
 use crate::driver::Driver;
 use crate::epoll::Epoll;
 use crate::limits::{RING_SETUP_ATTEMPTS, RING_SETUP_RETRY_INTERVAL};
+use crate::system::seccomp::{self, Feature};
 use crate::uring::{SetupError, Uring};
 
 /// The I/O engine that the operator requested.
@@ -61,26 +60,79 @@ impl std::error::Error for EngineError {}
 /// With `Engine::Uring`, if io_uring is unavailable. Otherwise only if the process is out of file
 /// descriptors or memory.
 pub fn driver(choice: Engine, seed: u64) -> Result<(Rc<dyn Driver>, String), EngineError> {
+    warn_without_priorities();
     if choice == Engine::Epoll {
         return epoll(seed, "epoll, as requested".to_owned());
     }
-    match retry_on_enomem(|| Uring::new(seed), || thread::sleep(RING_SETUP_RETRY_INTERVAL)) {
-        Ok(driver) if choice == Engine::Uring => {
-            Ok((Rc::new(driver), "io_uring, as requested".to_owned()))
+    let made = uring(seed);
+    if choice == Engine::Auto {
+        warn_if_mixed(made.as_ref().err().map(String::as_str));
+    }
+    match (made, choice) {
+        (Ok(driver), Engine::Uring) => Ok((Rc::new(driver), "io_uring, as requested".to_owned())),
+        (Ok(driver), _) => {
+            Ok((Rc::new(driver), "io_uring: the kernel has all required features".to_owned()))
         }
-        Ok(driver) => {
-            let why = "io_uring: the kernel has all required features".to_owned();
-            Ok((Rc::new(driver), why))
+        (Err(cause), Engine::Uring) => {
+            Err(EngineError(format!("io_uring is refused: {cause}, or run with --io-engine=epoll")))
         }
-        Err(failure) => {
-            let cause = cause(&failure, &Environment::detect());
-            match choice {
-                Engine::Uring => Err(EngineError(format!(
-                    "io_uring is refused: {cause}, or run with --io-engine=epoll"
-                ))),
-                _ => epoll(seed, format!("epoll, because io_uring is refused: {cause}")),
-            }
+        (Err(cause), _) => epoll(seed, format!("epoll, because io_uring is refused: {cause}")),
+    }
+}
+
+/// Creates an io_uring driver. The error is the cause of the refusal, with its remedy.
+fn uring(seed: u64) -> Result<Uring, String> {
+    if Feature::IoUring.is_fatal() {
+        return Err("a seccomp filter would kill the process for it; allow io_uring_setup, \
+                    io_uring_enter, io_uring_register and membarrier in the container's or unit's \
+                    seccomp profile"
+            .to_owned());
+    }
+    retry_on_enomem(|| Uring::new(seed), || thread::sleep(RING_SETUP_RETRY_INTERVAL))
+        .map_err(|failure| cause(&failure, &Environment::detect()))
+}
+
+fn warn_without_priorities() {
+    static WARNING: Once = Once::new();
+    if Feature::CpuPriority.is_fatal() || Feature::IoPriority.is_fatal() {
+        WARNING.call_once(|| {
+            tracing::warn!(
+                remedy = "allow getpriority, setpriority and ioprio_set in the container's or \
+                          unit's seccomp profile",
+                "a seccomp filter forbids lowering the priority of background threads, so \
+                 checkpoints and TLS handshakes can delay requests"
+            );
+        });
+    }
+}
+
+/// The log names only the first shard's engine, but a limit can run out between two shards.
+fn warn_if_mixed(refusal: Option<&str>) {
+    static OUTCOMES: Mutex<Outcomes> = Mutex::new(Outcomes::NONE);
+    let cause = OUTCOMES.lock().unwrap_or_else(PoisonError::into_inner).add(refusal);
+    if let Some(cause) = cause {
+        tracing::warn!(cause, "some shards use epoll, because io_uring is refused to them");
+    }
+}
+
+/// What the attempts of this process to create an io_uring driver have given.
+struct Outcomes {
+    has_success: bool,
+    first_refusal: Option<String>,
+}
+
+impl Outcomes {
+    const NONE: Outcomes = Outcomes { has_success: false, first_refusal: None };
+
+    /// Adds an attempt. Returns the refusal when there are outcomes of both kinds for the first
+    /// time.
+    fn add(&mut self, refusal: Option<&str>) -> Option<String> {
+        if self.has_success && self.first_refusal.is_some() {
+            return None;
         }
+        self.has_success |= refusal.is_none();
+        self.first_refusal = self.first_refusal.take().or(refusal.map(str::to_owned));
+        self.first_refusal.clone().filter(|_| self.has_success)
     }
 }
 
@@ -120,10 +172,9 @@ struct Environment {
 impl Environment {
     fn detect() -> Environment {
         let disabled = fs::read_to_string("/proc/sys/kernel/io_uring_disabled").ok();
-        let status = Status::from_file("/proc/thread-self/status");
         Environment {
             disabled: disabled.and_then(|text| text.trim().parse().ok()),
-            seccomp: status.is_ok_and(|status| status.seccomp == Some(libc::SECCOMP_MODE_FILTER)),
+            seccomp: seccomp::has_filter() == Some(true),
             release: rustix::system::uname().release().to_string_lossy().into_owned(),
         }
     }
@@ -182,6 +233,18 @@ mod tests {
     use std::io;
 
     use super::*;
+
+    /// The shards start concurrently, so a refusal may come before or after a success.
+    #[test]
+    fn a_mix_of_engines_is_reported_once() {
+        let reports = |refusals: &[Option<&str>]| {
+            let mut outcomes = Outcomes::NONE;
+            Vec::from_iter(refusals.iter().filter_map(|refusal| outcomes.add(*refusal)))
+        };
+        assert!(reports(&[None, None]).is_empty() && reports(&[Some("a"), Some("a")]).is_empty());
+        assert_eq!(reports(&[None, Some("a"), Some("b"), None]), ["a"]);
+        assert_eq!(reports(&[Some("a"), None, None, Some("b")]), ["a"]);
+    }
 
     /// ENOMEM is retried a bounded number of times, so that a restart right after a kill gets its
     /// ring. Any other error is returned immediately.

@@ -12,6 +12,7 @@ use procfs::process::Process;
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 
 use crate::limits::{EXTRA_SHARD_MEMORY_BYTES, EXTRA_SHARDS_MAX};
+use crate::system::seccomp::Feature;
 
 /// CPU numbers are below this. Source: `CPU_SETSIZE`.
 pub const CPUS_MAX: usize = CpuSet::MAX_CPU;
@@ -47,6 +48,9 @@ pub fn allowed_cpus() -> io::Result<Vec<usize>> {
 /// # Errors
 /// Any OS error.
 pub fn confine(cpus: &[usize]) -> io::Result<()> {
+    if Feature::Pinning.is_fatal() {
+        return Err(io::Error::other("a seccomp filter forbids sched_setaffinity"));
+    }
     // `cores` counts the caller's CPUs and caches the result, so call it before they are
     // restricted.
     let _counted = crate::process::cores();

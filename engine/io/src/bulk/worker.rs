@@ -32,6 +32,7 @@ use crate::limits::{
 use crate::mailbox::Sender;
 use crate::system::files;
 use crate::system::open_file::{OpenFile, short_write};
+use crate::system::seccomp::Feature;
 
 /// Idle glommio threads.
 static IDLE: Mutex<Vec<SyncSender<Job>>> = Mutex::new(Vec::new());
@@ -98,6 +99,9 @@ fn lower_priority() {
     const CLASS_BEST_EFFORT: libc::c_int = 2;
     const LOWEST: libc::c_int = 7;
     crate::process::lower_thread_priority(BULK_NICE);
+    if Feature::IoPriority.is_fatal() {
+        return;
+    }
     let priority = (CLASS_BEST_EFFORT << CLASS_SHIFT) | LOWEST;
     // SAFETY: the arguments are three integers, no pointers; 0 selects the calling thread.
     // JUSTIFICATION: neither rustix nor libc wraps ioprio_set.

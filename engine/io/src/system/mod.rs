@@ -13,6 +13,7 @@ pub(crate) mod pool;
 pub(crate) mod purge;
 pub(crate) mod record_lock;
 mod reflinks;
+pub(crate) mod seccomp;
 pub(crate) mod sockets;
 #[cfg(target_env = "gnu")]
 mod static_glibc;

@@ -12,6 +12,7 @@ use crate::disk::{Durability, OpenFlags};
 use crate::exec::Executor;
 use crate::net::{Address, ListenOptions};
 use crate::select::{self, Engine};
+use crate::system::seccomp::{Feature, fatal_features};
 
 /// Builds one BPF instruction of a seccomp filter.
 pub(super) fn instruction(code: u32, jump: (u8, u8), k: u32) -> libc::sock_filter {
@@ -20,16 +21,16 @@ pub(super) fn instruction(code: u32, jump: (u8, u8), k: u32) -> libc::sock_filte
 
 /// Makes a system call fail with `error` on the calling thread and the threads it spawns.
 pub(super) fn refuse_call(call: libc::c_long, error: i32) {
+    answer_call(call, libc::SECCOMP_RET_ERRNO | error.cast_unsigned());
+}
+
+fn answer_call(call: libc::c_long, action: u32) {
     let number = u32::try_from(call).unwrap();
     // The system call number is the first field of `seccomp_data`.
     install_filter(&[
         instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, (0, 0), 0),
         instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, (0, 1), number),
-        instruction(
-            libc::BPF_RET | libc::BPF_K,
-            (0, 0),
-            libc::SECCOMP_RET_ERRNO | error.cast_unsigned(),
-        ),
+        instruction(libc::BPF_RET | libc::BPF_K, (0, 0), action),
         instruction(libc::BPF_RET | libc::BPF_K, (0, 0), libc::SECCOMP_RET_ALLOW),
     ]);
 }
@@ -109,4 +110,21 @@ fn uring_names_cause_and_remedy() {
         assert!(error.contains("io_uring_setup: EINVAL") && error.contains("Linux 6.1"), "{error}");
         assert_eq!(select::driver(Engine::Auto, SEED).unwrap().0.name(), "epoll");
     });
+}
+
+/// Only a call that kills counts as fatal, in each of the three ways in which a filter can kill.
+#[test]
+fn calls_that_would_kill_are_found_without_dying() {
+    // The process remembers its first answer, which must not come from the thread below.
+    let _remembered = Feature::IoUring.is_fatal();
+    let thread = std::thread::spawn(|| {
+        refuse_call(libc::SYS_sched_setaffinity, libc::EPERM);
+        assert_eq!(fatal_features(), []);
+        answer_call(libc::SYS_setpriority, libc::SECCOMP_RET_KILL_PROCESS);
+        assert_eq!(fatal_features(), [Feature::CpuPriority]);
+        answer_call(libc::SYS_ioprio_set, libc::SECCOMP_RET_KILL_THREAD);
+        answer_call(libc::SYS_io_uring_enter, libc::SECCOMP_RET_TRAP);
+        assert_eq!(fatal_features(), [Feature::CpuPriority, Feature::IoPriority, Feature::IoUring]);
+    });
+    thread.join().expect("the test passes");
 }
