@@ -1,6 +1,7 @@
 //! Tests the calls that stay open: they must end when their user loses the permission or their
 //! member falls out, and must go on otherwise.
 
+use std::io::{Read, Write};
 use std::thread;
 use std::time::Duration;
 
@@ -151,4 +152,49 @@ fn a_member_that_has_fallen_out_ends_and_refuses_the_calls_that_wait() {
     let is_sent_away = |call: Call| call.response().is_err_and(|it| it.contains("another member"));
     assert_eq!(open.map(is_sent_away), [true; 4]);
     assert_eq!(requests.each_ref().map(start).map(is_sent_away), [true; 4]);
+}
+
+/// A script that follows a stream of the gateway can tell a stop from a broken network.
+#[test]
+fn a_stop_ends_the_streams_of_the_gateway_with_an_error() {
+    const ERROR: &str = r#"{"error":{"code":14,"message":"etcdserver: server stopped"}}"#;
+    const WATCH: &str = r#"{"create_request":{"key":"YQ=="}}"#;
+    let harness = Harness::new("gateway-stop");
+    let mut server = harness.start(&[]);
+    post(&server, "lease/grant", None, &json!({"ID": 1, "TTL": 60})).expect("a lease");
+    post(&server, "election/campaign", None, &json!({"name": "YQ==", "lease": 1})).expect("won");
+    let open = |request: &[u8]| {
+        let (mut socket, mut received) = (server.connect(), Vec::new());
+        socket.write_all(request).expect("the server reads");
+        while !received.ends_with(b"result") {
+            let mut byte = [0];
+            socket.read_exact(&mut byte).expect("a first message");
+            received.extend(byte);
+        }
+        socket
+    };
+    // The request's last chunk is left out, so that the stream stays open in both directions.
+    let chunked = |path: &str, body: &str| {
+        let head = format!("POST /v3/{path} HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked");
+        let request = format!("{head}\r\n\r\n{:x}\r\n{body}\r\n", body.len());
+        (open(request.as_bytes()), format!("{ERROR}\n\r\n0\r\n\r\n").into_bytes())
+    };
+    let upgrade = "GET /v3/watch HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\n\
+        Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\n\
+        Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n";
+    let frame_head = [0x81, 0x80 | u8::try_from(WATCH.len()).unwrap(), 0, 0, 0, 0];
+    let websocket = open(&[upgrade.as_bytes(), &frame_head, WATCH.as_bytes()].concat());
+    let going_away = [0x88, 2, 0x03, 0xe9];
+    let streams = [
+        chunked("watch", WATCH),
+        chunked("lease/keepalive", r#"{"ID":1}"#),
+        chunked("election/observe", r#"{"name":"YQ=="}"#),
+        (websocket, [ERROR.as_bytes(), &going_away].concat()),
+    ];
+    server.terminate();
+    for (mut socket, end) in streams {
+        let mut rest = Vec::new();
+        socket.read_to_end(&mut rest).expect("the connection is closed in order");
+        assert!(rest.ends_with(&end), "{}", rest.escape_ascii());
+    }
 }

@@ -1,11 +1,12 @@
 //! Requests that are not gRPC, such as `/health`, `/metrics` and those of the JSON gateway.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::Poll;
+use std::task::{Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
+use slab::Slab;
 
 use super::state::{CallState, ConnectionState};
 use super::{ClientInfo, Service};
@@ -35,6 +36,17 @@ pub struct HttpDrain {
     is_stopping: Cell<bool>,
     /// Each pending response holds a clone.
     pending: Rc<()>,
+    /// The tasks that wait in `stopping`. HTTP/2 can have several on one connection.
+    waiters: RefCell<Slab<Waker>>,
+}
+
+/// A task's place in `HttpDrain::waiters`, which it leaves when this is dropped.
+struct Waiter<'a>(&'a HttpDrain, usize);
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.waiters.borrow_mut().remove(self.1);
+    }
 }
 
 impl HttpDrain {
@@ -50,8 +62,16 @@ impl HttpDrain {
         self.is_stopping.get()
     }
 
+    /// Completes when the shutdown has begun.
+    pub async fn stopping(&self) {
+        let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        let _waiter = Waiter(self, self.waiters.borrow_mut().insert(waker));
+        poll_fn(|_| if self.is_stopping() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
     pub(crate) fn stop(&self) {
         self.is_stopping.set(true);
+        self.waiters.borrow().iter().for_each(|(_, waker)| waker.wake_by_ref());
     }
 
     pub(crate) fn has_pending_responses(&self) -> bool {

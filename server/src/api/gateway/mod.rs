@@ -11,6 +11,8 @@
 //!   mistake it for a complete one.
 //! - GW4 Memory pressure never changes how a response is framed. A message that must be sent as one
 //!   piece (one HTTP/1 chunk) waits until there is memory for all of it, instead of being split.
+//! - GW5 A graceful shutdown waits for every response. It ends a bidirectional stream between two
+//!   messages, with an error message, so that the client can tell it from a broken network.
 //!
 //! Differences from etcd beyond those in docs/reference/json-gateway.md:
 //! - HTTP/2 without TLS is served, and responses flow while an HTTP/1 request is still open.
@@ -94,7 +96,7 @@ pub async fn serve(
         Ok(route) => route,
         Err(status) => return output.respond(reply::error_response(&status, fields)).await,
     };
-    let _delays_shutdown = (route.method().mode == Mode::Unary).then(|| client.drain.hold());
+    let _delays_shutdown = client.drain.hold();
     let mut requests = Requests::new(io, client, route, input);
     let mut reply = Reply::new(io, client, route, fields, output);
     let outcome = call(io, client, request, route, &mut requests, &mut reply).await;

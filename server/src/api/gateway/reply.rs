@@ -8,6 +8,7 @@
 
 use bytes::Bytes;
 use prost_reflect::MessageDescriptor;
+use ringbolt_engine::Reason;
 use ringbolt_io::Io;
 use ringbolt_io::local::until_cancelled;
 use ringbolt_proto::method::Mode;
@@ -21,6 +22,7 @@ use crate::budget::{Charge, Need, Owner, Refusal};
 use crate::codec::grpc::{Code, Status};
 use crate::codec::http::{Fields, JSON, Response};
 use crate::limits::{PACE_INTERVAL, RESPONSE_EXEMPT_BYTES};
+use crate::rpc::error::status_of;
 use crate::rpc::{CallReceiver, GATEWAY_COMMON_NAME_TEXT, HttpClient};
 
 const RESULT_START: &[u8] = b"{\"result\":";
@@ -73,11 +75,18 @@ impl<'a, O: Output> Reply<'a, O> {
     /// Sends the messages of `receiver` until the call ends, and returns its status. The end of a
     /// unary response is left for [`Reply::end`].
     pub async fn forward(&mut self, receiver: &mut CallReceiver) -> Result<(), Status> {
-        self.is_stream = self.route.method().mode != Mode::Unary;
+        let (mode, drain) = (self.route.method().mode, &self.client.drain);
+        self.is_stream = mode != Mode::Unary;
         let descriptor = self.route.response();
         loop {
             for _ in 0..MESSAGES_PER_YIELD {
-                let Some(chunk) = receiver.next_chunk().await else { return Ok(()) };
+                let chunk = match mode {
+                    Mode::Bidi if drain.is_stopping() => None,
+                    Mode::Bidi => until_cancelled(drain.stopping(), receiver.next_chunk()).await,
+                    Mode::Unary | Mode::ServerStream => Some(receiver.next_chunk().await),
+                };
+                let chunk = chunk.ok_or_else(|| status_of(Reason::Stopped))?; // GW5
+                let Some(chunk) = chunk else { return Ok(()) };
                 if let (Some(size), first) = chunk? {
                     self.message(&descriptor, receiver, size, first).await?;
                 }

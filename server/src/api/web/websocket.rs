@@ -13,7 +13,7 @@ use super::server::{Handler, HttpServer};
 use crate::api::gateway::{Input, Output};
 use crate::codec::grpc::Status;
 use crate::codec::http::{Request, Response};
-use crate::codec::http1::websocket::{self, CLOSE_NORMAL, Decoder};
+use crate::codec::http1::websocket::{self, CLOSE_GOING_AWAY, CLOSE_NORMAL, Decoder};
 use crate::rpc::{HttpClient, StreamClosed};
 
 /// Serves the call of an accepted upgrade until it ends. `reader` yields the raw bytes.
@@ -29,12 +29,15 @@ pub(super) async fn serve<H: Handler>(
         request.fields.insert(0, ("authorization".to_owned(), token.to_owned()));
     }
     let queue = Queue::default();
+    // The close frame follows the response, and a shutdown must wait for it too.
+    let _delays_shutdown = client.drain.hold();
     let call = async {
         let mut input = Messages { reader, queue: &queue, decoder: Decoder::default() };
         let mut output = Frames { queue: &queue, is_mid_message: false };
         let decision = Decision::Gateway(Vec::new());
         server.respond(client, &request, decision, &mut input, &mut output).await;
-        queue.send(websocket::close_frame(queue.close.get().unwrap_or(CLOSE_NORMAL))).await;
+        let own = if client.drain.is_stopping() { CLOSE_GOING_AWAY } else { CLOSE_NORMAL };
+        queue.send(websocket::close_frame(queue.close.get().unwrap_or(own))).await;
     };
     until_cancelled(queue.write_all(writer), call).await;
 }

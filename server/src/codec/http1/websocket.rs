@@ -114,6 +114,8 @@ pub struct Received {
 
 /// The status code of a normal close.
 pub const CLOSE_NORMAL: u16 = 1000;
+/// The status code of a close frame from a server that is stopping.
+pub const CLOSE_GOING_AWAY: u16 = 1001;
 const CLOSE_PROTOCOL_ERROR: u16 = 1002;
 
 /// The incremental decoder of a client's frames.
