@@ -12,7 +12,7 @@ use ringbolt_proto::method::Name;
 use rustix::process::Signal;
 
 use crate::support::cluster::{harnesses, leads, start_all, start_all_with};
-use crate::support::{Call, PATIENCE, Server};
+use crate::support::{Call, Harness, PATIENCE, Server};
 
 const POLL: Duration = Duration::from_millis(5);
 
@@ -73,4 +73,32 @@ fn a_failover_without_a_quorum_ends_in_refusals() {
         watch(follower).err()
     });
     assert_eq!(refusal.as_deref(), Some("etcdserver: no leader"));
+}
+
+/// Runbooks count etcd's line for a new leader, so each election must write it exactly once.
+#[test]
+fn elections_and_removals_are_logged_in_etcds_words() {
+    let all = harnesses("election-lines");
+    let mut servers = start_all_with(&all, &["--strict-reconfig-check=false"]);
+    let old = servers.iter().position(leads).expect("a leader");
+    let id_and_term = |server: &Server| {
+        let status = server.call::<StatusResponse>(Name::Status, &());
+        (status.header.expect("a header").member_id, status.raft_term)
+    };
+    let (old_id, _) = id_and_term(&servers[old]);
+    servers[old].terminate();
+    servers.rotate_left(old);
+    let [_, others @ ..] = &mut servers;
+    others[0].remove(&format!("{old_id:x}"));
+    let new = others.iter_mut().find(|it| leads(it)).expect("a new leader");
+    assert!(new.read_until("removed member"));
+    let (id, term) = id_and_term(new);
+    assert_eq!(new.count(&format!("{id:x} became leader at term {term}")), 1);
+    assert_eq!(new.said("removed member", "removed-remote-peer-id"), format!("{old_id:x}"));
+
+    let alone = Harness::new("election-line");
+    let alone = alone.start(&[]);
+    let (id, term) = id_and_term(&alone);
+    assert_eq!(alone.count(&format!("{id:x} became leader at term {term}")), 1);
+    assert_eq!(alone.count(&format!("raft.node: {id:x} elected leader {id:x} at term {term}")), 1);
 }

@@ -1,7 +1,7 @@
 //! `--unix-allow`, shared addresses and socket activation, on the built binary.
 
 use std::fs::{self, Permissions};
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
@@ -270,4 +270,50 @@ fn only_a_lone_unix_client_stays_on_a_home_shard_with_spare_shards() {
     let _pool = [(); 3].map(|()| server.connect());
     // Two of the pool, and the scrape.
     assert!(server.metrics().contains("ringbolt_connections{place=\"other shards\"} 3\n"));
+}
+
+/// A test fixture kills a server, waits for it, and takes an open port for the next server.
+#[test]
+fn the_ports_of_a_killed_server_are_closed_when_it_has_ended() {
+    let harness = Harness::new("killed-ports");
+    let mut server = harness.start(&["--listen-metrics-urls=http://127.0.0.1:0"]);
+    let url = server.said("serving metrics", "address");
+    let address = url.trim_start_matches("http://");
+    assert!(answers(TcpStream::connect(address).expect("it listens")) && answers(server.connect()));
+    drop(server);
+    let errors =
+        ["c.sock", "p.sock"].map(|name| UnixStream::connect(harness.path.join(name)).err());
+    for error in errors.into_iter().chain([TcpStream::connect(address).err()]) {
+        assert_eq!(error.map(|it| it.kind()), Some(ErrorKind::ConnectionRefused));
+    }
+}
+
+/// No cluster can know a founder by a wildcard URL. It may know one that advertises `localhost`,
+/// because `member update` is the usual way to let such a member grow.
+#[test]
+fn only_a_founder_with_a_wildcard_url_does_not_wait_for_a_cluster() {
+    const WAITS: &str = "founding a store, unless a cluster objects";
+    for (host, waits) in [("0.0.0.0", false), ("localhost", true), ("192.0.2.1", true)] {
+        let harness = Harness::new("wildcard");
+        let mut server = harness.spawn(&[
+            "--listen-peer-urls=http://0.0.0.0:0",
+            &format!("--initial-advertise-peer-urls=http://{host}:2399"),
+            &format!("--initial-cluster=default=http://{host}:2399"),
+        ]);
+        assert!(server.read_while(READY, |it| it.count(READY) + it.count(WAITS) == 0));
+        assert_eq!(server.count(WAITS), usize::from(waits), "{host}");
+    }
+}
+
+/// A founder that has got a real URL and peers would still not wait for them with its old flags.
+#[test]
+fn a_grown_founder_with_a_wildcard_url_is_warned() {
+    let harness = Harness::new("wildcard-grown");
+    let mut server = harness.start(&[
+        "--initial-advertise-peer-urls=http://0.0.0.0:2399",
+        "--initial-cluster=default=http://0.0.0.0:2399",
+    ]);
+    server.update(&format!("{:x}", server.members()[0].id), 0);
+    server.add_learner(1);
+    server.await_mention("--initial-advertise-peer-urls is a wildcard address");
 }

@@ -435,6 +435,9 @@ impl Network {
         let Some(link) = link else { return };
         assert!(!link.is_closed(), "PN1: {id} has kept a closed link");
         link.close();
+        // This is etcd's line. Its level is lower here, so that a person gets only one warning.
+        let lost = "lost TCP streaming connection with remote peer";
+        tracing::info!("remote-peer-id" = %id, error, "{lost}");
         tracing::warn!("peer-id" = %id, error, "peer became inactive");
         self.count(id, |status| status.disconnects += 1);
         self.push(id, Event::Disconnected(end), 0);

@@ -10,7 +10,7 @@ use ringbolt_consensus::Entry;
 use ringbolt_io::MonoTime;
 
 use super::Replica;
-use super::cluster::Hashes;
+use super::cluster::{Hashes, log_lines};
 use super::operations::Operations;
 use super::proposals::{InFlight, Proposal, ProposalResult, Proposer};
 use super::stage::{Observation, StageTimes, WriteTimes};
@@ -295,7 +295,11 @@ impl Replica {
             }
             Command::History { .. } => core.history_changed = true,
             Command::Keyspace(_) => self.cluster.network.siblings.changed.notify(),
-            Command::Alarm(_) => {
+            Command::Alarm(request) => {
+                // A start replays old alarms, which are no news.
+                if self.lifecycle.check().is_ok() {
+                    log_lines::alarm(&self.config.cluster.keyspace, request, reply);
+                }
                 self.is_alarm_pending.set(false);
                 let run = Envelope::of(&entry.data).map(|envelope| envelope.run);
                 if run != Some(self.run) || *applying.principal != Principal::Server {

@@ -16,8 +16,8 @@ use std::time::Duration;
 use ringbolt_io::local::{Notify, Promise};
 use ringbolt_io::{Io, MonoTime};
 
-use super::add_waiter;
 use super::time_slice::{Fraction, Pace, TimeSlice};
+use super::{Observation, add_waiter};
 use crate::limits::{
     COMPACTION_BLOCKED_POLL_INTERVAL, COMPACTION_STEPS, COMPACTION_STEPS_PER_SLICE_MAX,
     REMOVAL_TIME_MAX,
@@ -104,13 +104,16 @@ impl Compactor {
         state: &RefCell<State>,
         is_disk_short: impl Fn() -> bool,
         make_room: impl Fn() -> bool,
+        observe: impl Fn(Observation),
     ) {
         self.work.notified().await;
         let started = io.now();
         let mut slice = TimeSlice::new(started, COMPACTION_STEPS_PER_SLICE_MAX / COMPACTION_STEPS);
         loop {
-            let used = self.used_time(io.now(), &state.borrow());
+            let now = io.now();
+            let used = self.used_time(now, &state.borrow());
             let status = remove_slice(io, &mut state.borrow_mut(), &mut slice);
+            observe(Observation::CompactionSlice(io.now().since(now)));
             match status {
                 RemovalStatus::More => {
                     let pace = self.pace(&state.borrow(), used, is_disk_short());
@@ -123,8 +126,9 @@ impl Compactor {
             }
         }
         self.finish();
-        // etcd logs the same line after each compaction.
         let (state, took) = (state.borrow(), io.now().since(started));
+        observe(Observation::Compacted { took, at: io.wall() });
+        // etcd logs the same line after each compaction.
         tracing::info!(
             "compact-revision" = state.mvcc.compacted().0,
             ?took,

@@ -14,6 +14,7 @@ use ringbolt_io::{Io, TaskHandle};
 
 use super::capacity::space_alarm::SpaceAlarm;
 use super::checkpointer::Checkpointer;
+use super::cluster::wildcard;
 use super::cluster::{Cluster, is_blank, raft_membership, warn_if_even};
 use super::compactor::Compactor;
 use super::disk::monitor::DiskMonitor;
@@ -368,11 +369,14 @@ impl Replica {
 
     /// Pauses before a new or restored sole voter accepts its first write, if other hosts can reach
     /// it. It may really be a member of their cluster whose directory is missing or restored, and
-    /// they get time to say so.
+    /// they get time to say so. A founder that advertises no address does not pause.
     async fn wait_for_other_history(&self) -> Result<(), OpenError> {
         let (cluster, own) = (&self.config.cluster, self.cluster.record.get().claim());
-        let is_new =
-            matches!(own.origin, Origin::Founding | Origin::Restore(_)) && own.history.is_none();
+        let may_be_counted = match own.origin {
+            Origin::Founding => !wildcard::are_all(&self.config.peer_urls),
+            origin => matches!(origin, Origin::Restore(_)),
+        };
+        let is_new = may_be_counted && own.history.is_none();
         // Only the default keyspace waits, because the others start after it.
         if is_new && cluster.is_reachable && cluster.bootstrap != Bootstrap::Follow {
             tracing::info!(wait = ?FOUNDING_WAIT, "founding a store, unless a cluster objects");
@@ -393,6 +397,7 @@ impl Replica {
     /// Catches up with the leader and publishes the attributes, however long that takes.
     async fn ready_in_cluster(&self) -> Result<(), OpenError> {
         self.refuse_downgrade()?;
+        wildcard::warn_if_unprotected(&self.config, self.identity.member_id, &self.members());
         let mut has_begun_election = false;
         while self.lifecycle.is_open() {
             if !has_begun_election {

@@ -20,6 +20,10 @@ pub struct Operations {
     pub ranges: u64,
     /// Puts.
     pub puts: u64,
+    /// The size of the keys and values in the requests of those puts.
+    pub put_bytes: u64,
+    /// The TTL of the lease that was granted, or 0.
+    pub granted_ttl_s: u64,
     /// Deletes, whatever the number of their keys, and the keys of a revoked lease.
     pub deletes: u64,
     /// Transactions with more than one operation, counting ranges, puts and deletes.
@@ -47,6 +51,7 @@ impl Operations {
             (Command::Txn(txn), Reply::Txn(response)) => {
                 checks = write.add_txn(txn, response, entry.reply);
             }
+            (_, Reply::LeaseGrant(lease)) => write.granted_ttl_s = lease.ttl.unsigned_abs(),
             _ => {}
         }
         let write = write.in_one_txn();
@@ -60,6 +65,7 @@ impl Operations {
 
     fn add_put(&mut self, put: &PutRequest) {
         self.puts += 1;
+        self.put_bytes += (put.key.len() + put.value.len()) as u64;
         self.ranges += u64::from(reads_previous(put));
     }
 

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use ringbolt_io::MonoTime;
+use ringbolt_io::{MonoTime, WallTime};
 
 use super::operations::Operations;
 use crate::error::Reason;
@@ -158,6 +158,15 @@ pub enum Observation {
         took: Duration,
         /// The part of that time that made the file durable.
         sync_time: Duration,
+    },
+    /// One time slice of a compaction has kept the shard from serving requests for this long.
+    CompactionSlice(Duration),
+    /// A compaction has freed all of its versions.
+    Compacted {
+        /// The time that it took, including the pauses between its slices.
+        took: Duration,
+        /// When it ended.
+        at: WallTime,
     },
     /// A client has received a snapshot file or a full backup in this time.
     Exported(Duration),

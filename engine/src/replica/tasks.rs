@@ -99,6 +99,14 @@ impl Replica {
                 if view.is_leader && self.io.now().since(start) > 2 * interval {
                     let followers = self.members().len().saturating_sub(1) as u64;
                     self.cluster.counters.borrow_mut().late_heartbeats += followers;
+                    if followers > 0 && self.cluster.network.should_warn("late heartbeat") {
+                        tracing::warn!(
+                            "heartbeat-interval" = ?interval,
+                            "exceeded-duration" = ?self.io.now().since(start + 2 * interval),
+                            "leader failed to send out heartbeat on time; its thread was busy or \
+                             got no CPU"
+                        );
+                    }
                 }
                 self.core.borrow_mut().ticks += 1;
                 self.signals.turn.notify();
@@ -221,6 +229,7 @@ impl Replica {
     }
 
     async fn remove_history(self: Rc<Self>) {
+        let compacted_at_start = self.state().mvcc.compacted();
         loop {
             let is_disk_short = || self.wal().is_some_and(|wal| wal.is_short_of_space());
             let relief = Relief::new(&self.config, self.memory.as_ref());
@@ -236,7 +245,13 @@ impl Replica {
                 }
                 step.is_some()
             };
-            self.compactor.run_once(&self.io, &self.state, is_disk_short, make_room).await;
+            // The removal with which every start begins is not a new compaction.
+            let observe = |observation| {
+                if self.state().mvcc.compacted() != compacted_at_start {
+                    self.observe(&observation);
+                }
+            };
+            self.compactor.run_once(&self.io, &self.state, is_disk_short, make_room, observe).await;
             // The state has shrunk, which may have made a checkpoint due.
             self.checkpointer.recheck();
         }

@@ -326,15 +326,6 @@ pub fn summarize(summary: impl FnOnce() -> Summary) {
     }
 }
 
-/// Logs a consensus message at `info` level under the logger name `raft`, as etcd does.
-#[track_caller]
-pub fn raft(message: &str) {
-    write_with(
-        Head { logger: "raft", ..Head::new(Level::Info, Audience::Programs, message) },
-        Vec::new,
-    );
-}
-
 /// Logs at `warn` level.
 #[track_caller]
 pub fn warn(message: &str, fields: Fields) {

@@ -7,7 +7,8 @@
 //! - `ready to serve client requests`, `serving client traffic …`: clients are served.
 //!
 //! They also look for lines of other modules: `established TCP streaming connection with remote
-//! peer`, `the member has been permanently removed from the cluster` and `cluster ID mismatch`.
+//! peer`, `the member has been permanently removed from the cluster` and `cluster ID mismatch`,
+//! and for the engine's lines about elections, such as `ID became leader at term N`.
 //! etcd's `ignored streaming request; ID mismatch` is never logged: Bitnami's script deletes the
 //! data directory for it, although a stale DNS record can cause it.
 
@@ -169,16 +170,8 @@ pub fn started(config: &Config, keyspace: &Keyspace, replica: &Replica, endpoint
 
 /// Logs that a keyspace has a leader and has published this member's attributes.
 pub fn published(config: &Config, keyspace: &Keyspace, replica: &Replica) {
-    let status = replica.status();
-    let (member, cluster) = (status.member_id, status.cluster_id.to_string());
+    let cluster = replica.status().cluster_id.to_string();
     let with_member = |fields| member_fields(&keyspace.name, replica, fields);
-    let leader = status.leader.map_or_else(String::new, |leader| leader.to_string());
-    let term = status.term;
-    if status.leader == Some(member) {
-        log::raft(&format!("{member} became leader at term {term}"));
-    }
-    let elected = format!("raft.node: {member} elected leader {leader} at term {term}");
-    log::raft(&elected);
     for message in ["enabled capabilities for version", "cluster version is updated"] {
         log::info(message, vec![("cluster-version", cluster_version(replica))]);
     }

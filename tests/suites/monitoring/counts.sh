@@ -5,7 +5,7 @@
 
 # These depend on the time, on the storage or on the size of ids.
 UNCOMPARED='_bucket\{|_sum(\{|$)|^etcd_(disk|snap)_|^etcd_network_peer_|_size_|grpc_sent_bytes|slow_|heartbeat_send'
-UNCOMPARED+='|open_read_transactions|pending_events'
+UNCOMPARED+='|open_read_transactions|pending_events|snap_save|compaction_(last|pause)'
 # etcd counts the end of a stream as a message, and the code depends on how etcdctl exits.
 UNCOMPARED+='|^grpc_server_(msg_received|handled)_total.*bidi_stream'
 # Patterns for the calls that show a deliberate difference.

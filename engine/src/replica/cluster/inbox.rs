@@ -377,7 +377,7 @@ impl Replica {
         }
         if (view.term, view.leader) != (before.term, before.leader) {
             self.update_quorum_room(core);
-            self.on_leader_change(view);
+            self.on_leader_change(core.node.status().role, before, view);
             self.cluster.update_detector(&self.config, view, core);
         }
         // A leader that was cut off may learn of the next term before it hears its successor.

@@ -9,9 +9,11 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_consensus::Role;
 use ringbolt_io::MonoTime;
 use ringbolt_io::local::Notify;
 
+use super::log_lines::{self, Lead};
 use crate::error::{Error, Reason};
 use crate::limits::{
     FAILOVER_ELECTION_TIME, FAILOVER_RETRY, FAILOVER_STAGGER, LEADERLESS_WARNING_TIMEOUTS,
@@ -64,15 +66,19 @@ impl Replica {
         self.view.get().is_learner
     }
 
-    pub(in crate::replica) fn on_leader_change(&self, view: View) {
+    pub(in crate::replica) fn on_leader_change(&self, role: Role, before: View, view: View) {
         self.lessor.borrow_mut().drop_askers();
+        if !self.follows_default() {
+            let lead = |View { term, leader, .. }| Lead { term, leader };
+            log_lines::election(self.identity.member_id, role, lead(before), lead(view));
+        }
         let mut counters = self.cluster.counters.borrow_mut();
         if view.leader == 0 || counters.leader == (view.leader, view.term) {
             return;
         }
         counters.leader_changes += 1;
         counters.leader = (view.leader, view.term);
-        if !view.is_alone {
+        if !view.is_alone && self.follows_default() {
             let (leader, keyspace) = (MemberId(view.leader), &self.config.cluster.keyspace);
             tracing::info!("leader-id" = %leader, term = view.term, keyspace, "elected leader");
         }

@@ -15,6 +15,7 @@ use std::rc::Rc;
 use ringbolt_consensus::Membership;
 use ringbolt_io::error_text;
 
+use super::{log_lines, wildcard};
 use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, MEMBER_FILE_POLL_INTERVAL, PEER_HEALTH_INTERVAL};
 use crate::replica::proposals::{Proposal, Source};
@@ -169,12 +170,19 @@ impl Replica {
 
     /// Takes a committed member list into use, unless a newer one is known.
     pub(in crate::replica) fn learn_members(&self, core: &mut Core, members: &Members) {
+        let before = self.members().clone();
         let is_new = self.cluster.record.learn_members(members);
         self.update_changes_behind(core);
         if !is_new {
             return;
         }
         members.tell_log();
+        if !self.follows_default() {
+            log_lines::membership(self.identity, &before, members);
+        }
+        if members.len() > before.len() {
+            wildcard::warn_if_unprotected(&self.config, self.identity.member_id, members);
+        }
         let (own, cluster) = (self.identity.member_id, &self.cluster);
         let membership = raft_membership(members, own);
         if membership != *core.node.membership() {

@@ -31,10 +31,7 @@ pub fn render(metrics: &Metrics, replica: &Replica, hub: &Hub) -> String {
     raft(&mut out, metrics, &status, &peers);
     metrics.peers.write(&mut out, status.member_id, &peers);
     store(&mut out, metrics, &status);
-    let removed = replica.state().mvcc.removed_count();
-    let name = "etcd_debugging_mvcc_db_compaction_keys_total";
-    let help = "Versions removed by compaction. Unlike in etcd, a start may repeat a compaction.";
-    counter(&mut out, name, help, removed);
+    compactions(&mut out, metrics, replica);
     disk(&mut out, metrics, &status);
     let ratios = Vec::from_iter(replica.fullness());
     fullness(&mut out, &ratios);
@@ -263,6 +260,8 @@ fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let keys = &metrics.keys;
     let help = "Puts applied. Every member counts them.";
     counter(out, "etcd_mvcc_put_total", help, keys.puts.get());
+    let help = "Size of the keys and values of the puts applied.";
+    gauge(out, "etcd_debugging_mvcc_total_put_size_in_bytes", help, float(keys.put_bytes.get()));
     let help = "Deletes applied, and the keys of revoked leases. Every member counts them.";
     counter(out, "etcd_mvcc_delete_total", help, keys.deletes.get());
     let help = "Ranges, compares and reads of a previous value. etcd skips the compares after one \
@@ -294,6 +293,23 @@ fn store(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     gauge(out, "etcd_debugging_mvcc_keys_total", "Keys that exist.", live);
 }
 
+fn compactions(out: &mut Exposition, metrics: &Metrics, replica: &Replica) {
+    let stages = &metrics.stages;
+    let name = "etcd_debugging_mvcc_db_compaction_keys_total";
+    let help = "Versions removed by compaction. Unlike in etcd, a start may repeat a compaction.";
+    counter(out, name, help, replica.state().mvcc.removed_count());
+    let name = "etcd_debugging_mvcc_db_compaction_last";
+    let help = "The Unix time at which the last compaction ended; 0 until one has.";
+    gauge(out, name, help, float(stages.compacted_at_s.get()));
+    let name = "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds";
+    let help = "Time for which one time slice of a compaction has kept requests waiting.";
+    histogram(out, name, help, &stages.compaction_slice_ms);
+    let name = "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds";
+    let help = "Time of a whole compaction. Unlike in etcd, a busy member spreads it over up to \
+                half of the time between two compactions.";
+    histogram(out, name, help, &stages.compaction_ms);
+}
+
 fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let stages = &metrics.stages;
     let name = "etcd_disk_wal_fsync_duration_seconds";
@@ -315,6 +331,10 @@ fn disk(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     histogram(out, name, "Time to sync a received snapshot.", &stages.snapshot_sync);
     let name = "etcd_snap_db_save_total_duration_seconds";
     histogram(out, name, "Time to receive and store a snapshot.", &stages.snapshot_save);
+    let name = "etcd_debugging_snap_save_total_duration_seconds";
+    let help = "Time to write a checkpoint. It holds the whole store, so it takes much longer than \
+                etcd's snapshot, but requests do not wait for it.";
+    histogram(out, name, help, &stages.checkpoint_save);
     let name = "etcd_snap_fsync_duration_seconds";
     histogram(out, name, "Time to sync a checkpoint.", &stages.checkpoint_sync);
     let bytes = stages.checkpoint_bytes.get();
@@ -402,6 +422,8 @@ fn leases(out: &mut Exposition, metrics: &Metrics, status: &Status) {
     let applied = |name| entries.get(&(name, true)).map_or(0, Histogram::count);
     let help = "Leases granted. Every member counts them.";
     counter(out, "etcd_debugging_lease_granted_total", help, applied("LeaseGrant"));
+    let help = "The TTLs of the leases granted, in seconds.";
+    histogram(out, "etcd_debugging_lease_ttl_total", help, &metrics.lease_ttls_s);
     let help = "Leases revoked by a client or on expiry. Every member counts them.";
     counter(out, "etcd_debugging_lease_revoked_total", help, applied("LeaseRevoke"));
     let help = "Leases renewed. Only the leader counts them.";

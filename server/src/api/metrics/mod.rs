@@ -47,6 +47,8 @@ use rpc::RpcMetrics;
 pub struct KeyCounts {
     /// Puts, including those in transactions.
     pub puts: Counter,
+    /// The size of their keys and values.
+    pub put_bytes: Counter,
     /// Deletes, including those in transactions and the keys of revoked leases.
     pub deletes: Counter,
     /// Ranges, including those in transactions, and the other reads of [`Operations`].
@@ -66,6 +68,7 @@ impl KeyCounts {
     pub fn add(&self, operations: Operations) {
         self.ranges.add(operations.ranges);
         self.puts.add(operations.puts);
+        self.put_bytes.add(operations.put_bytes);
         self.deletes.add(operations.deletes);
         self.txns.add(operations.txns);
     }
@@ -96,6 +99,7 @@ pub struct Metrics {
     /// Refused promotions of learners, by the label of their reason.
     refused_promotions: RefCell<BTreeMap<Cow<'static, str>, u64>>,
     expired_leases: Counter,
+    lease_ttls_s: Histogram,
     health: [Counter; 2],
     /// For each check: the failures, the successes, and whether the last run succeeded.
     checks: RefCell<BTreeMap<CheckName, (u64, u64, bool)>>,
@@ -150,10 +154,15 @@ struct Stages {
     wal_write: Histogram,
     turn_apply: Histogram,
     checkpoint: Histogram,
+    checkpoint_save: Histogram,
     checkpoint_sync: Histogram,
     checkpoint_bytes: Counter,
     snapshot_save: Histogram,
     snapshot_sync: Histogram,
+    compaction_ms: Histogram,
+    compaction_slice_ms: Histogram,
+    /// When the last compaction ended, in seconds since the Unix epoch; 0 before the first.
+    compacted_at_s: Cell<u64>,
     slow_applies: Counter,
     /// Apply latencies by operation name and success.
     entries: RefCell<BTreeMap<(&'static str, bool), Histogram>>,
@@ -184,10 +193,14 @@ impl Metrics {
             wal_write: disk(),
             turn_apply: disk(),
             checkpoint: Histogram::exponential(0.01, 2.0, 17),
+            checkpoint_save: disk(),
             checkpoint_sync: disk(),
             checkpoint_bytes: Counter::default(),
             snapshot_save: Histogram::exponential(0.1, 2.0, 10),
             snapshot_sync: disk(),
+            compaction_ms: Histogram::exponential(100.0, 2.0, 14),
+            compaction_slice_ms: Histogram::exponential(1.0, 2.0, 13),
+            compacted_at_s: Cell::new(0),
             slow_applies: Counter::default(),
             entries: RefCell::default(),
         };
@@ -200,6 +213,7 @@ impl Metrics {
             peers: PeerMetrics::default(),
             refused_promotions: RefCell::default(),
             expired_leases: Counter::default(),
+            lease_ttls_s: Histogram::exponential(1.0, 2.0, 24),
             health: Default::default(),
             checks: RefCell::default(),
             scrapes: Counter::default(),
@@ -235,6 +249,9 @@ impl Metrics {
                 }
                 Observation::Entry { name, success, operations, took } => {
                     metrics.keys.add(*operations);
+                    if operations.granted_ttl_s > 0 {
+                        metrics.lease_ttls_s.observe(text::float(operations.granted_ttl_s));
+                    }
                     let mut entries = stages.entries.borrow_mut();
                     let fresh = || Histogram::exponential(0.0001, 2.0, 20);
                     entries.entry((name, *success)).or_insert_with(fresh).observe_time(*took);
@@ -267,8 +284,16 @@ impl Metrics {
                 Observation::SnapshotSynced(took) => stages.snapshot_sync.observe_time(*took),
                 Observation::Checkpoint { bytes, took, sync_time } => {
                     stages.checkpoint.observe_time(*took);
+                    stages.checkpoint_save.observe_time(*took);
                     stages.checkpoint_sync.observe_time(*sync_time);
                     stages.checkpoint_bytes.add(*bytes);
+                }
+                Observation::CompactionSlice(took) => {
+                    stages.compaction_slice_ms.observe(took.as_secs_f64() * 1e3);
+                }
+                Observation::Compacted { took, at } => {
+                    stages.compaction_ms.observe(took.as_secs_f64() * 1e3);
+                    stages.compacted_at_s.set(at.as_secs());
                 }
                 Observation::Exported(took) => stages.checkpoint.observe_time(*took),
                 Observation::PromotionRefused(reason) => {

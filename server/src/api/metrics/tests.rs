@@ -12,6 +12,7 @@ use ringbolt_engine::state::Command;
 use ringbolt_engine::watch::Hub;
 use ringbolt_io::Io;
 use ringbolt_io::sim::{SimConfig, World};
+use ringbolt_proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
 use ringbolt_proto::method::METHODS;
 
 use super::rpc::InstrumentedService;
@@ -26,13 +27,19 @@ use crate::rpc::{CallEvent, Service};
 /// Ringbolt. Peer families and families that appear with their first series are not listed.
 const FRESH: &[(&str, &str)] = &[
     ("etcd_cluster_version", "gauge"),
+    ("etcd_debugging_lease_ttl_total", "histogram"),
     ("etcd_debugging_mvcc_db_compaction_keys_total", "counter"),
+    ("etcd_debugging_mvcc_db_compaction_last", "gauge"),
+    ("etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "histogram"),
+    ("etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "histogram"),
     ("etcd_debugging_mvcc_events_total", "counter"),
     ("etcd_debugging_mvcc_keys_total", "gauge"),
     ("etcd_debugging_mvcc_pending_events_total", "gauge"),
     ("etcd_debugging_mvcc_slow_watcher_total", "gauge"),
+    ("etcd_debugging_mvcc_total_put_size_in_bytes", "gauge"),
     ("etcd_debugging_mvcc_watch_stream_total", "gauge"),
     ("etcd_debugging_mvcc_watcher_total", "gauge"),
+    ("etcd_debugging_snap_save_total_duration_seconds", "histogram"),
     ("etcd_disk_backend_commit_duration_seconds", "histogram"),
     ("etcd_disk_backend_defrag_duration_seconds", "histogram"),
     ("etcd_disk_backend_snapshot_duration_seconds", "histogram"),
@@ -171,6 +178,27 @@ fn names_and_types() {
     assert!(names.is_sorted());
 }
 
+/// The bytes of puts, the TTLs of leases and the times of compactions come from applied entries.
+#[test]
+fn applied_entries_are_measured() {
+    let value = |command, name: &str| {
+        let text = scrape_after(&[], Some(command), |_| {});
+        let value = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+        value.expect(name).parse::<f64>().expect("a number").to_string()
+    };
+    let put = PutRequest { key: "key".into(), value: "value".into(), ..Default::default() };
+    assert_eq!(value(Command::Put(put), "etcd_debugging_mvcc_total_put_size_in_bytes"), "8");
+    let grant = Command::LeaseGrant(LeaseGrantRequest { ttl: 60, id: 1 });
+    assert_eq!(value(grant, "etcd_debugging_lease_ttl_total_sum"), "60");
+    let compacted = |name| {
+        let compact = Command::Compact(CompactionRequest { revision: 1, physical: true });
+        value(compact, &format!("etcd_debugging_mvcc_db_compaction_{name}"))
+    };
+    assert_eq!(compacted("total_duration_milliseconds_count"), "1");
+    assert_eq!(compacted("pause_duration_milliseconds_count"), "1");
+    assert_ne!(compacted("last"), "0");
+}
+
 /// A new member shows the expected labels, values and buckets.
 #[test]
 fn fresh_values() {
@@ -187,6 +215,7 @@ fn fresh_values() {
         "etcd_debugging_auth_revision 1",
         "etcd_debugging_mvcc_current_revision 1",
         "etcd_debugging_mvcc_compact_revision -1",
+        "etcd_debugging_mvcc_db_compaction_last 0",
         "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.001\"}",
         "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"}",
         "etcd_disk_backend_commit_duration_seconds_bucket{le=\"+Inf\"}",

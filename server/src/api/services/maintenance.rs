@@ -14,6 +14,7 @@ use ringbolt_proto::etcdserverpb::{
 use super::{Keyspace, Unary, decode_request, until_client_gone};
 use crate::codec::grpc::{Code, Status};
 use crate::limits::CONCURRENT_HASHES_MAX;
+use crate::log;
 use crate::rpc::Call;
 use crate::rpc::error;
 use crate::version::{SERVER_VERSION, storage_version};
@@ -81,6 +82,7 @@ pub(super) async fn move_leader(keyspace: &Keyspace, call: &mut Call) -> Unary<M
 /// differences from them. The response has no header.
 pub(super) async fn defragment(keyspace: &Keyspace, call: &mut Call) -> Unary<DefragmentResponse> {
     let _: DefragmentRequest = decode_request(call)?;
+    log::info("starting defragment", Vec::new());
     let done = until_client_gone(call, keyspace.replica.defragment_durably()).await?;
     ringbolt_io::process::purge_soon();
     done.map_err(|cause| {
@@ -88,8 +90,10 @@ pub(super) async fn defragment(keyspace: &Keyspace, call: &mut Call) -> Unary<De
             DefragmentStopped::Growth => DEFRAGMENT_LACKS_ROOM,
             DefragmentStopped::Disk => DEFRAGMENT_LACKS_DISK,
         };
+        log::warn("failed to defragment", vec![("error", text.into())]);
         Status::new(Code::ResourceExhausted, text)
     })?;
+    log::info("finished defragment", Vec::new());
     Ok(DefragmentResponse { header: None })
 }
 

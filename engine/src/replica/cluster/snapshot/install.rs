@@ -153,6 +153,7 @@ impl Replica {
         core.history_changed = true;
         proposals.borrow_mut().skip_to(core.apply.index);
         cluster.counters.borrow_mut().snapshots_installed += 1;
+        tracing::info!("incoming-leader-snapshot-index" = core.apply.index, "applied snapshot");
     }
 
     /// Frees a replaced state or a declined snapshot in the background. Until that is done, the
