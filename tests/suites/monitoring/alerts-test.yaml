@@ -159,6 +159,19 @@ tests:
           - {labels: '{alertname="RingboltSlowPeer"}', value: 1}
           - {labels: '{alertname="RingboltWritesNotDurable"}', value: 1}
 
+  - name: one move from etcd is finished within a day, and another one is not
+    interval: 4m
+    input_series:
+      - {series: 'ringbolt_mixed{job="etcd-a", instance="a"}', values: 1x300 0x99}
+      - {series: 'ringbolt_mixed{job="etcd-b", instance="a"}', values: 1x400}
+      - {series: 'ringbolt_mixed{job="etcd-b", instance="b"}', values: 1x400}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 23h, exp_samples: []}
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 25h
+        exp_samples:
+          - {labels: '{alertname="RingboltMoveUnfinished", job="etcd-b"}', value: 1}
+
   - name: memory peaks above 80 % before each compaction, until keys are deleted
     interval: 1m
     input_series:

@@ -71,6 +71,16 @@ groups:
             Move no further member. Its log names the peer. Find the odd one with etcdctl endpoint
             hashkv --cluster, and replace it.
 
+      - alert: RingboltMoveUnfinished
+        expr: max by (job) (ringbolt_mixed{job=~".*(etcd|ringbolt).*"}) == 1
+        for: 1d
+        labels: {severity: warning}
+        annotations:
+          summary: "The move of {{ $labels.job }} from etcd has been unfinished for a day."
+          description: >-
+            Until it is finished, no member can repair itself. Move the members for which
+            ringbolt-admin status shows etcd, and then run: ringbolt-admin finish
+
       - alert: RingboltHistoryConflict
         expr: ringbolt_history_conflicts{job=~".*(etcd|ringbolt).*"} > 0
         for: 1m
