@@ -14,7 +14,7 @@ use super::request_stages::{RequestStages, warn_if_slow};
 use super::text::{Exposition, Kind, float};
 use crate::codec::grpc::Code;
 use crate::limits::{CLIENT_VERSION_BYTES_MAX, CLIENT_VERSIONS_MAX};
-use crate::rpc::timing::Delivery;
+use crate::rpc::timing::{Marks, Timing};
 use crate::rpc::{Call, CallEvent, Service};
 use crate::trace::Tracer;
 
@@ -72,6 +72,8 @@ pub struct RpcMetrics {
     /// Latency of the successful calls of each row of [`MAINTENANCE`].
     maintenance: [Histogram; 3],
     stages: RequestStages,
+    /// Reads and then writes: failed, succeeded.
+    outcomes: [[Counter; 2]; 2],
     extensive: bool,
 }
 
@@ -128,6 +130,7 @@ impl RpcMetrics {
             maintenance: MAINTENANCE
                 .map(|(.., first, count)| Histogram::exponential(first, 2.0, count)),
             stages: RequestStages::default(),
+            outcomes: Default::default(),
             extensive,
         }
     }
@@ -156,6 +159,9 @@ impl RpcMetrics {
         self.received_bytes.add(other.received_bytes.get());
         self.sent_bytes.add(other.sent_bytes.get());
         self.stages.merge(&other.stages);
+        for (own, other) in self.outcomes.iter().flatten().zip(other.outcomes.iter().flatten()) {
+            own.add(other.get());
+        }
         let maintenance = self.maintenance.iter().zip(&other.maintenance);
         for (own, other) in self.range.iter().zip(&other.range).chain(maintenance) {
             own.merge(other);
@@ -173,6 +179,7 @@ impl RpcMetrics {
         self.received_bytes.reset();
         self.sent_bytes.reset();
         self.stages.reset();
+        self.outcomes.iter().flatten().for_each(Counter::reset);
         self.range.iter().chain(&self.maintenance).for_each(Histogram::reset);
     }
 
@@ -209,9 +216,21 @@ impl RpcMetrics {
                     self.maintenance[row].observe_time(*took);
                 }
             }
-            CallEvent::Finished { delivery: Delivery::InProcess, .. } => {}
-            CallEvent::Finished { timing, at, .. } => self.stages.observe(timing, *at),
+            CallEvent::Finished { timing, at, .. } => {
+                self.stages.observe(timing, *at);
+                self.count_outcome(timing);
+            }
         }
+    }
+
+    fn count_outcome(&self, timing: &Timing) {
+        // A call that is refused at once has no marks.
+        let is_write = match (&timing.marks, timing.method.name) {
+            (Marks::Read { .. }, _) | (_, Name::Range) => false,
+            (Marks::Write(_), _) | (_, Name::Put | Name::DeleteRange | Name::Txn) => true,
+            _ => return,
+        };
+        self.outcomes[usize::from(is_write)][usize::from(timing.code == Code::Ok)].increment();
     }
 
     fn method_metrics(&self, method: &Method) -> &MethodMetrics {
@@ -303,6 +322,14 @@ impl RpcMetrics {
         let name = "etcd_network_client_grpc_sent_bytes_total";
         out.value(Kind::Counter, name, "Message bytes to gRPC clients.", &[], sent);
         self.stages.write(out);
+        for (kind, counters) in ["read", "write"].into_iter().zip(&self.outcomes) {
+            for (result, counter) in ["failed", "succeeded"].into_iter().zip(counters) {
+                let help = "Reads and writes of this member's clients, by result. A transaction \
+                            that is refused before it runs counts as a write.";
+                let (labels, count) = ([("kind", kind), ("result", result)], float(counter.get()));
+                out.value(Kind::Counter, "ringbolt_requests_total", help, &labels, count);
+            }
+        }
         if self.extensive {
             for (method, rpc) in METHODS.iter().zip(&self.methods) {
                 write_handling(out, method, rpc);
