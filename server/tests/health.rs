@@ -5,6 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use prost::Message;
+use ringbolt_health::Witness;
 use ringbolt_proto::etcdserverpb::{PutRequest, StatusResponse};
 use ringbolt_proto::method::Name;
 use rustix::process::Signal;
@@ -87,6 +88,26 @@ fn the_problems_follow_the_loss_of_a_member_and_of_the_quorum() {
     servers[2].signal(Signal::KILL);
     wait_for(&["no_quorum", "no_leader", "peer_unreachable"], || problems(&servers[0]));
     assert!(!servers[0].metrics().contains("ringbolt_leader_info"));
+}
+
+/// The server and the verdict name the reasons separately, so a new one could be overlooked.
+#[test]
+fn the_verdict_explains_every_problem_that_a_member_can_report() {
+    let harness = Harness::new("problems-explained");
+    let metrics = harness.start(&[]).metrics();
+    // The verdict finds these in other metrics, which etcd has too.
+    let derived = ["_alarm", "no_leader", "peer_unreachable", "nearly_full"];
+    let series = metrics.lines().filter(|line| line.starts_with("ringbolt_health_problem{"));
+    let series = Vec::from_iter(series.filter(|line| !derived.iter().any(|it| line.contains(it))));
+    assert!(series.len() > 10, "{series:?}");
+    for line in series {
+        let changed = metrics.replace(line, &line.replace("} 0", "} 1"));
+        let report = Witness::default().report(&changed, Instant::now());
+        assert!(
+            report["level"] != "healthy" && report["causes"][0].is_object(),
+            "{line}: {report}"
+        );
+    }
 }
 
 #[test]

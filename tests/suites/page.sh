@@ -6,7 +6,7 @@
 set -euo pipefail
 CLIENT_PORT=${CLIENT_PORT:-27340}
 source tests/suites/lib.sh
-need chromium curl
+need chromium curl jq
 peers etcd
 source tests/lib/members.sh
 source tests/lib/clients.sh
@@ -16,6 +16,7 @@ WRITES=100 READS=200 WATCHERS=3
 HOSTILE_NAME=$'<img src=x onerror=alert(1)>"}\\n\xe2\x80\xae&amp;'
 HOSTILE_NAME_SHOWN='<img src=x onerror=alert(1)>"}\n\u{202e}&amp;'
 METRICS_URL=http://127.0.0.1:$CLIENT_PORT
+EVENTS_URL=unix://$WORK/events.sock
 
 # Chromium ends when this process does, because it is controlled through a pipe.
 coproc BROWSER { TMPDIR=$WORK PATIENCE=$PATIENCE exec node tests/suites/page/steps.js "$(command -v chromium)"; }
@@ -40,19 +41,33 @@ expect_page() { # expect_page CURL_ARGUMENT...
 }
 
 single_member() {
+    local revision
     launch 4 --initial-cluster="$(initial_cluster 4)" --quota-backend-bytes=1048576 \
-        --listen-metrics-urls="unix://$WORK/metrics.sock"
+        --listen-metrics-urls="unix://$WORK/metrics.sock" \
+        --keyspace="events,listen-client-urls=$EVENTS_URL,quota-backend-bytes=1048576"
     await_ready 4
     expect_page --unix-socket "$WORK/metrics.sock" http://localhost/ui
     expect_page --http2-prior-knowledge "$(client_url 4)/ui"
     browser open "$(client_url 4)/ui/"
     browser idle
-    wait_for "$PATIENCE" "the quota to fill" fill_quota
-    browser full
+    browser gateway "$(client_url 4)" $WRITES
+
+    wait_for "$PATIENCE" "the quota to fill" fill_quota "$(client_url 4)"
+    revision=$(at 4 endpoint status -w json | jq '.[0].Status.header.revision')
+    browser full "$revision"
+    at 4 compaction --physical "$revision" >/dev/null
+    browser compacted
+    at 4 alarm disarm >/dev/null
+    browser disarmed
+
+    wait_for "$PATIENCE" "the other keyspace to fill" fill_quota "$EVENTS_URL"
+    browser keyspaceFull
     kill_members 4
 }
 
-fill_quota() { [[ $(head -c 90000 /dev/urandom | at 4 put key 2>&1) == *'space exceeded'* ]]; }
+fill_quota() { # fill_quota URL
+    [[ $(head -c 90000 /dev/urandom | etcdctl --endpoints="$1" put key 2>&1) == *'space exceeded'* ]]
+}
 
 cluster_under_load() {
     FLAGS=(--initial-cluster="$(initial_cluster 1 2 3)")

@@ -45,6 +45,7 @@ fn as_json(view: &View, verdict: &Verdict) -> Value {
             "name": it.name,
             "endpoint": it.endpoint,
             "role": it.role(),
+            "server": it.server(),
             "state": verdict.state_of(it),
             "lag": it.lag,
             "process_resident_bytes": it.resident_bytes(),

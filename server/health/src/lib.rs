@@ -1,5 +1,6 @@
-//! The view of a running cluster that `ringbolt-admin status`, `ringbolt-admin top` and
-//! `ringbolt-tuning check` share, so that the three cannot disagree. It works with etcd too.
+//! The view of a running cluster that `ringbolt-admin status`, `ringbolt-admin top`,
+//! `ringbolt-tuning check` and the status page share, so that they all judge by the same rules. It
+//! works with etcd too.
 //!
 //! | file | job |
 //! |---|---|
@@ -11,6 +12,7 @@
 //! | `view` | turns the answers into the state of each member, without I/O |
 //! | `verdict` | judges the view, and names the causes and the next steps, without I/O |
 //! | `text` | the verdict and the table of the members as text |
+//! | `witness` | the verdict from within one member, for its status page |
 
 mod call;
 mod client;
@@ -22,9 +24,11 @@ mod probe;
 pub mod text;
 mod verdict;
 mod view;
+mod witness;
 
 pub use call::Call;
 pub use client::Client;
 pub use observer::{Observer, PATIENCE_DEFAULT};
 pub use verdict::{Cause, Severity, State, Verdict};
 pub use view::{Member, Presence, View};
+pub use witness::Witness;

@@ -29,8 +29,12 @@ pub struct Latency {
 impl Metrics {
     /// Parses a scrape, and skips its invalid lines.
     pub fn parse(text: &str) -> Metrics {
+        Metrics::parse_lines(text.lines())
+    }
+
+    pub(crate) fn parse_lines<'a>(lines: impl Iterator<Item = &'a str>) -> Metrics {
         // Without the `# TYPE` lines, every series is a plain number, even a histogram's bucket.
-        let lines = text.lines().filter(|line| !line.starts_with('#'));
+        let lines = lines.filter(|line| !line.starts_with('#'));
         let scrape = Scrape::parse(lines.map(|line| Ok(line.to_owned())));
         Metrics(scrape.map(|scrape| scrape.samples).unwrap_or_default())
     }

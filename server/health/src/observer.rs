@@ -4,7 +4,7 @@
 //! is never joined, so nothing can hold up a look, not even a name server. An endpoint has at most
 //! one thread for each kind of query. An answer that comes too late counts in the next look.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
@@ -18,9 +18,8 @@ use rustls::ClientConfig;
 
 use crate::client::no_answer;
 use crate::discovery::{self, Reach};
-use crate::metrics::Metrics;
 use crate::probe::{self, Answer, Failure, PeerPort, Read, Trust};
-use crate::view::{Answers, MEMBERS_MAX, Presence, View, member_list};
+use crate::view::{Answers, HEARING_TIME, MEMBERS_MAX, Presence, View, member_list};
 use crate::{State, Verdict};
 
 /// How long an endpoint may take to answer. It covers an election with etcd's default timeout.
@@ -31,8 +30,6 @@ const SLACK: Duration = Duration::from_millis(100);
 /// How much longer than an endpoint's timeout (the patience) `first_look` may take in total, which
 /// leaves time for a second round.
 const SECOND_ROUND_TIME: Duration = Duration::from_millis(600);
-/// Within this time, a member hears from its peers at least once.
-const HEARING_TIME: Duration = Duration::from_millis(1100);
 /// The most endpoints that may be given. Each takes up to three threads.
 const ENDPOINTS_MAX: usize = 256;
 
@@ -69,8 +66,6 @@ struct Target {
     /// read.
     has_status: bool,
     has_read: bool,
-    /// The scrapes of the last [`HEARING_TIME`] and one before that, with the oldest first.
-    scrapes: VecDeque<(Instant, Arc<Metrics>)>,
 }
 
 impl Observer {
@@ -157,7 +152,7 @@ impl Observer {
             return view;
         }
         // A second round shows which members their peers still hear, and how an election has ended.
-        let scrapes = self.targets.iter().filter_map(|target| target.scrapes.back());
+        let scrapes = self.targets.iter().filter_map(|target| target.answers.scrapes.back());
         let heard = scrapes.map(|(time, _)| *time + HEARING_TIME).max();
         if let Some(heard) = heard.map(|it| it.min(deadline - SECOND_ROUND_TIME + SLACK)) {
             std::thread::sleep(heard.saturating_duration_since(Instant::now()));
@@ -366,7 +361,6 @@ impl Target {
             dialed: None,
             has_status: false,
             has_read: false,
-            scrapes: VecDeque::new(),
         }
     }
 
@@ -405,30 +399,12 @@ impl Target {
             Answer::Peer(_) => {}
             Answer::Metrics(metrics) => {
                 (self.scraped, answers.is_scrape_late) = (None, false);
-                self.take_metrics(metrics);
+                answers.take_metrics(metrics, Instant::now());
             }
             Answer::IsListening(is_listening) => {
                 (answers.is_listening, self.dialed) = (Some(is_listening), None);
             }
         }
-    }
-
-    fn take_metrics(&mut self, metrics: Result<Metrics, String>) {
-        let now = Instant::now();
-        self.answers.metrics = metrics.map(Arc::new);
-        let metrics = self.answers.metrics.as_ref().ok();
-        // Keep only the earlier scrapes of the same member, because a load balancer may lead to
-        // another member each time.
-        let id = metrics.and_then(|it| it.member_id());
-        self.scrapes.retain(|(_, earlier)| id.is_some() && earlier.member_id() == id);
-        let is_old = |scrape: &(Instant, _)| now - scrape.0 >= HEARING_TIME;
-        while self.scrapes.get(1).is_some_and(is_old) {
-            self.scrapes.pop_front();
-        }
-        self.answers.previous_metrics = self.scrapes.back().map(|it| it.1.clone());
-        self.answers.old_metrics =
-            self.scrapes.front().filter(|it| is_old(it)).map(|it| it.1.clone());
-        self.scrapes.extend(metrics.map(|metrics| (now, metrics.clone())));
     }
 
     /// Counts the questions that are open for longer than `patience` as failed.
@@ -443,7 +419,7 @@ impl Target {
         }
         if is_late(self.scraped) {
             self.answers.is_scrape_late = true;
-            self.take_metrics(Err(no_answer(patience)));
+            self.answers.take_metrics(Err(no_answer(patience)), Instant::now());
         }
     }
 }

@@ -26,15 +26,23 @@ pub fn verdict(verdict: &Verdict) -> String {
 pub fn verdict_within(verdict: &Verdict, columns: usize) -> String {
     let wrap = |paragraph, first, rest| wrap_within(paragraph, first, rest, columns);
     let mut out = wrap(&verdict.summary, "", "");
-    for (index, cause) in verdict.causes.iter().enumerate() {
-        out += &wrap(&cause.cause, "- ", "  ");
-        // Members with the same trouble share one next step.
-        let next = verdict.causes.get(index + 1);
-        if !cause.next_step.is_empty() && next.is_none_or(|it| it.next_step != cause.next_step) {
-            out += &wrap(&cause.next_step, "  Next: ", "  ");
+    for (cause, next_step) in advice(verdict) {
+        out += &wrap(cause, "- ", "  ");
+        if !next_step.is_empty() {
+            out += &wrap(next_step, "  Next: ", "  ");
         }
     }
     out
+}
+
+/// Each cause and its next step. Of several causes in a row with the same next step, only the last
+/// one has it.
+pub(crate) fn advice(verdict: &Verdict) -> impl Iterator<Item = (&str, &str)> {
+    verdict.causes.iter().enumerate().map(|(index, cause)| {
+        let is_shared =
+            verdict.causes.get(index + 1).is_some_and(|it| it.next_step == cause.next_step);
+        (cause.cause.as_str(), if is_shared { "" } else { cause.next_step.as_str() })
+    })
 }
 
 /// The cells of a member under [`MEMBER_HEADER`].
@@ -52,32 +60,38 @@ pub fn member_cells(member: &Member, verdict: &Verdict) -> [String; MEMBER_HEADE
 }
 
 /// A header and one line for each member, within [`COLUMNS`]. Empty if no member is known.
+/// During a move from etcd, a further column tells which server each member runs.
 pub fn members(view: &View, verdict: &Verdict) -> String {
     if view.members.is_empty() {
         return String::new();
     }
-    let mut rows = vec![MEMBER_HEADER.map(str::to_owned)];
-    rows.extend(view.members.iter().map(|member| member_cells(member, verdict)));
+    let mut rows = vec![Vec::from(MEMBER_HEADER.map(str::to_owned))];
+    rows.extend(view.members.iter().map(|member| member_cells(member, verdict).into()));
+    if view.is_moving() {
+        let servers = view.members.iter().map(|member| member.server().unwrap_or(NONE));
+        let cells = ["SERVER"].into_iter().chain(servers);
+        rows.iter_mut().zip(cells).for_each(|(row, cell)| row.push(cell.to_owned()));
+    }
     let widest = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    let mut widths: [usize; MEMBER_HEADER.len()] =
-        std::array::from_fn(|column| widest(column).unwrap_or(0));
+    let mut widths = Vec::from_iter((0..rows[0].len()).map(|column| widest(column).unwrap_or(0)));
     let others: usize = widths[1..].iter().map(|width| width + GAP.len()).sum();
     widths[0] = widths[0].min(COLUMNS.saturating_sub(others));
     let mut out = String::new();
     for row in rows {
-        let cells = row.iter().zip(widths).enumerate().map(|(column, (cell, width))| {
-            match column < MEMBER_TEXT_COLUMNS {
-                true => format!("{:width$}", shortened(cell, width)),
-                false => format!("{cell:>width$}"),
-            }
-        });
+        let cells =
+            row.iter().zip(widths.iter().copied()).enumerate().map(|(column, (cell, width))| {
+                match column < MEMBER_TEXT_COLUMNS {
+                    true => format!("{:width$}", shortened(cell, width)),
+                    false => format!("{cell:>width$}"),
+                }
+            });
         out += &(Vec::from_iter(cells).join(GAP) + "\n");
     }
     out
 }
 
 /// Leaves out the middle of a name that is too wide, because names differ at either end.
-fn shortened(name: &str, width: usize) -> String {
+pub(crate) fn shortened(name: &str, width: usize) -> String {
     let letters = Vec::from_iter(name.chars());
     if letters.len() <= width {
         return name.to_owned();

@@ -3,9 +3,9 @@
 //! An answer belongs to the member whose ID it carries, whatever URL it came from, because a URL
 //! may be a load balancer's, or a `localhost` that several members advertise.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use ringbolt_connect::url::Url;
 use ringbolt_proto::etcdserverpb::{self, StatusResponse};
@@ -16,6 +16,10 @@ use crate::probe::{Failure, FailureKind, PeerPort, Read, is_of_proxy};
 
 /// The most members of a cluster.
 pub(crate) const MEMBERS_MAX: usize = 64;
+/// Within this time, a member hears from its peers at least once.
+pub(crate) const HEARING_TIME: Duration = Duration::from_millis(1100);
+/// The most scrapes that are kept of one endpoint.
+const SCRAPES_MAX: usize = 8;
 const IS_NOT_LISTED: &str =
     "the server there is not in the member list; check whether it was removed from the cluster";
 const PROXY_IS_LATE: &str = "a call through this proxy has not completed, so a member behind it \
@@ -43,6 +47,8 @@ pub(crate) struct Answers {
     /// A scrape from so long before the last one that the member must have heard from its running
     /// peers in between. A peer whose traffic counter has not grown since then is silent.
     pub old_metrics: Option<Arc<Metrics>>,
+    /// The scrapes of the last [`HEARING_TIME`] and one before that, with the oldest first.
+    pub scrapes: VecDeque<(Instant, Arc<Metrics>)>,
 }
 
 /// A cluster at one moment.
@@ -61,6 +67,8 @@ pub struct View {
     /// endpoint has passed one. If that endpoint has no metrics either, this is the only sign of a
     /// lost quorum.
     pub has_blocked_login: bool,
+    /// The ID of the member whose own view this is. `None` if the members were asked from outside.
+    pub witness: Option<u64>,
 }
 
 /// A given endpoint that has not told the status of a member.
@@ -160,7 +168,26 @@ impl Answers {
             is_scrape_late: false,
             previous_metrics: None,
             old_metrics: None,
+            scrapes: VecDeque::new(),
         }
+    }
+
+    /// Records the outcome of a scrape.
+    pub fn take_metrics(&mut self, metrics: Result<Metrics, String>, now: Instant) {
+        self.metrics = metrics.map(Arc::new);
+        let metrics = self.metrics.as_ref().ok();
+        // Keep only the earlier scrapes of the same member, because a load balancer may lead to
+        // another member each time.
+        let id = metrics.and_then(|it| it.member_id());
+        self.scrapes.retain(|(_, earlier)| id.is_some() && earlier.member_id() == id);
+        let is_old = |scrape: &(Instant, _)| now - scrape.0 >= HEARING_TIME;
+        while self.scrapes.get(1).is_some_and(is_old) {
+            self.scrapes.pop_front();
+        }
+        self.previous_metrics = self.scrapes.back().map(|it| it.1.clone());
+        self.old_metrics = self.scrapes.front().filter(|it| is_old(it)).map(|it| it.1.clone());
+        self.scrapes.truncate(SCRAPES_MAX - 1);
+        self.scrapes.extend(metrics.map(|metrics| (now, metrics.clone())));
     }
 
     /// The member that answers here.
@@ -245,12 +272,17 @@ impl View {
         let is_refused = |it: &Answers| it.failure_kind() == Some(FailureKind::Other);
         let has_blocked_login = given().any(|it| is_refused(it) && it.read == Read::Failed)
             && given().all(|it| it.read != Read::Passed);
-        View { members, is_partial, failures, clusters, has_blocked_login }
+        View { members, is_partial, failures, clusters, has_blocked_login, witness: None }
     }
 
     /// Whether a given endpoint has refused the password or the token.
     pub(crate) fn is_denied(&self) -> bool {
         self.failures.iter().any(|it| it.failure.kind == FailureKind::Denied)
+    }
+
+    /// Whether a member reports a move from etcd that is not finished.
+    pub fn is_moving(&self) -> bool {
+        self.members.iter().any(|member| member.metrics.value("ringbolt_mixed") == Some(1.0))
     }
 
     /// The member with this ID.
@@ -353,6 +385,48 @@ impl Member {
             Some(true) => "follower",
             Some(false) | None => "voter",
         }
+    }
+
+    /// `Ringbolt` or `etcd`; `None` without its metrics, because both report etcd's version.
+    pub fn server(&self) -> Option<&'static str> {
+        let is_ringbolt = self.metrics.value("ringbolt_keyspace_info").is_some();
+        (!self.metrics.0.is_empty()).then_some(if is_ringbolt { "Ringbolt" } else { "etcd" })
+    }
+
+    pub(crate) fn runs_etcd(&self) -> bool {
+        self.server() == Some("etcd")
+    }
+
+    /// The revision of its store.
+    pub(crate) fn revision(&self) -> Option<u64> {
+        let told = self.status.as_ref().and_then(|it| Some(it.header?.revision.unsigned_abs()));
+        told.or_else(|| self.metrics.value("etcd_debugging_mvcc_current_revision").map(whole))
+    }
+
+    /// `None` if there is no quota, or it is not known.
+    pub fn quota_bytes(&self) -> Option<u64> {
+        let scraped = self.metrics.value("etcd_server_quota_backend_bytes").map(whole);
+        let told = self.status.as_ref().and_then(|it| u64::try_from(it.db_size_quota).ok());
+        [scraped, told].into_iter().flatten().find(|bytes| *bytes > 0)
+    }
+
+    /// The used fraction of each resource that has a limit. On etcd, only the quota is known.
+    pub(crate) fn fullness(&self) -> Vec<(&str, f64)> {
+        let series = self.metrics.series("ringbolt_fullness_ratio");
+        let mut ratios =
+            Vec::from_iter(series.filter_map(|(it, ratio)| Some((it.get("resource")?, ratio))));
+        if let (true, Some(size), Some(quota)) =
+            (ratios.is_empty(), self.db_size_bytes(), self.quota_bytes())
+        {
+            ratios.push(("quota", size as f64 / quota as f64));
+        }
+        ratios
+    }
+
+    /// The resource of which it has used most, which is `quota`, `memory` or `disk`, and the used
+    /// fraction.
+    pub fn fullest(&self) -> Option<(&str, f64)> {
+        self.fullness().into_iter().max_by(|one, other| one.1.total_cmp(&other.1))
     }
 
     /// The resident memory of its process.

@@ -65,9 +65,16 @@ expect_status() { # expect_status PATTERN CURL_ARGUMENT...
     [[ $status =~ ^($1)$ ]] || fail "${*: -1} answers with $status, not $1"
 }
 
+status_says() { # status_says PATTERN: a script that waits for `status` is not held up by a move
+    "$ADMIN" status --endpoints="$(client_url 1)" >"$WORK/status" && grep -E "$1" "$WORK/status"
+}
+
+expect_verdict() { FAILURE_LOG=$WORK/status wait_for "$PATIENCE" "status to say '$1'" status_says "$1"; }
+
 part_finish() {
     local n
     start_mixed 1 2
+    expect_verdict '^- m3 still runs etcd'
     for n in 1 3; do
         make_leader $n 1 2 3
         expect_finish_refused 1
@@ -92,7 +99,9 @@ part_finish() {
     expect_agreement
     expect_proof
     make_leader 1 1 2 3
+    expect_verdict 'Next: Run .ringbolt-admin finish'
     expect_finish 2
+    expect_verdict '^Healthy: all 3 voters run'
     as_etcd 2
     expect_status 412 "${AS_ETCD[@]}" -H "X-Raft-To: $(hex 1 MemberID)" \
         "$(peer_url 1)/raft/stream/message/$(hex 2 MemberID)"

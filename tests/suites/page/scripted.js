@@ -2,38 +2,47 @@
 // with the metrics of a real member in which it has changed some values.
 
 const assert = require("node:assert/strict");
-const { Tab } = require("./tab.js");
+const { Tab, eventually } = require("./tab.js");
 
 const STAGE = "ringbolt_request_stage_duration_seconds";
+const REQUESTS = "ringbolt_requests_total";
 const WAITING = "etcd_debugging_mvcc_slow_watcher_total";
 const REVISION = "etcd_debugging_mvcc_current_revision";
 
 class Script {
   /** The value of each series. @type {Map<string, number>} */
   series = new Map();
+  /** The line with the verdict, which follows the metrics. */
+  verdict = "";
   /** Replaces the metrics. @type {{status: number, body: string} | undefined} */
   response;
 
   /** The page is served below a prefix, as by a reverse proxy. */
   static async open(/** @type {import("playwright-core").Browser} */ browser, /** @type {string} */ url) {
     const script = new Script();
-    for (const line of (await (await fetch(`${url}/metrics`)).text()).split("\n")) {
+    let text = "";
+    await eventually(async () => {
+      text = await (await fetch(`${url}/metrics?verdict`)).text();
+      assert.match(text, /"heading":"Healthy/);
+    });
+    script.verdict = text.slice(text.lastIndexOf("# VERDICT"));
+    for (const line of text.split("\n")) {
       const [, name, value] = /^(\w.*) (\S+)$/s.exec(line) ?? [];
-      if (name) script.series.set(name, /^ringbolt_(health_problem|request_stage)/.test(name) ? 0 : Number(value));
+      if (name) script.series.set(name, /^ringbolt_request/.test(name) ? 0 : Number(value));
     }
     script.series.set(WAITING, 0);
     script.tab = await Tab.open(browser, `${url}/behind/proxy/ui/`, async (page) => {
       await page.clock.install({ time: 0 });
       await page.clock.pauseAt(3_600_000);
       await page.route("**/ui/", async (route) => route.fulfill({ response: await route.fetch({ url: `${url}/ui/` }) }));
-      await page.route("**/metrics", (route) => route.fulfill(script.response ?? { body: script.text() }));
+      await page.route(/\/metrics\?verdict$/, (route) => route.fulfill(script.response ?? { body: script.text() }));
     });
-    await script.tab.says("healthy", "This member is healthy.");
+    await script.tab.says("healthy", /^Healthy/);
     return script;
   }
 
   text() {
-    return [...this.series].map(([name, value]) => `${name} ${value}\n`).join("");
+    return [...this.series].map(([name, value]) => `${name} ${value}\n`).join("") + this.verdict;
   }
 
   /** @param {string} name @param {number} amount */
@@ -47,6 +56,7 @@ class Script {
       const bound = /_bucket\{kind="write",le="(.*)",stage="total"\}$/.exec(name)?.[1];
       if (bound === "+Inf" || Number(bound) >= seconds) this.add(name, count);
     }
+    this.add(`${REQUESTS}{kind="write",result="succeeded"}`, count);
     this.add(`${STAGE}_count{kind="write",stage="total"}`, count);
     this.add(`${STAGE}_sum{kind="write",stage="wal"}`, 0.75 * count * seconds);
     this.add(`${STAGE}_sum{kind="write",stage="replication"}`, 0.25 * count * seconds);
@@ -73,7 +83,7 @@ async function checkFigures(script) {
   script.series.set(WAITING, 4);
   script.addWrites(980, 0.0015);
   script.addWrites(20, 0.0265);
-  script.series.set('etcd_server_request_duration_seconds_count{success="false",type="Txn"}', 9);
+  script.add(`${REQUESTS}{kind="write",result="failed"}`, 9);
   await script.poll(2000);
   await tab.shows(".rate b", "4.5/s fail|");
   await tab.shows("#write .rate strong", "500");
@@ -114,45 +124,34 @@ async function checkGaps(script) {
   assert.deepEqual(await script.runs(), [1]);
 }
 
-/** Every reason that the server has is explained, and so is one that it may get. @param {Script} script */
-async function checkProblems(script) {
+/** The page shows whatever the server has judged, and all of it as text. @param {Script} script */
+async function checkVerdict(script) {
   const { tab, series } = script;
-  const names = [...series.keys()].filter((name) => name.startsWith("ringbolt_health_problem"));
-  const verdicts = new Set();
-  for (const name of names) {
-    series.set(name, 1);
-    await script.poll();
-    const [verdict] = await tab.texts(`[data-state=${/severity="(\w+)"/.exec(name)[1]}] h1`);
-    assert.doesNotMatch(verdict, /reports the problem/);
-    verdicts.add(verdict);
-    series.set(name, 0);
-  }
-  assert.ok(names.length > 10 && verdicts.size === names.length, [...verdicts].join("\n"));
-
-  series.set('ringbolt_health_problem{reason="constructor",severity="critical"}', 1);
-  series.set('ringbolt_health_problem{reason="nearly_full",severity="warning"}', 1);
+  const name = `<img src=x>${"W".repeat(50)}`;
+  const verdict = {
+    level: "warning",
+    title: "Odd",
+    heading: "Odd: a state of the future.",
+    details: "",
+    causes: [{ cause: `${name} is odd.`, next_step: "" }, { cause: "So is m2.", next_step: "Run `this`." }],
+    members: [{ id: "abc", name, role: "learner", state: "not started", level: "warning" }],
+    capacity: { disk: { state: "Nearly full", level: "warning" } },
+  };
+  script.verdict = `# VERDICT ${JSON.stringify(verdict)}\n`;
   series.set('ringbolt_fullness_ratio{resource="disk"}', 0.999);
   await script.poll();
-  await tab.says("critical", "This member reports the problem “constructor”.");
-  await tab.shows("#advice b", /running out of space/);
+  await tab.says("warning", verdict.heading);
+  await tab.shows("#advice :is(b, code)", `${name} is odd.|So is m2.|this`);
   await tab.shows("#capacity [data-state=warning] b", "Nearly full · 99%");
-}
-
-/** @param {Script} script */
-async function checkMembers(script) {
-  const { tab, series } = script;
-  series.set('ringbolt_member_info{id="abc",learner="true",name=""}', 1);
-  series.set(`ringbolt_member_info{id="def",learner="false",name="z\\n\r${"W".repeat(500)}"}`, 1);
-  await script.poll();
-  await tab.shows("#members tbody tr:first-child td", "abc|abc|Learner|Not started|–");
-  await tab.shows("#members tbody tr:last-child td:first-child", `z\\u{a}\\u{d}${"W".repeat(61)}…`);
+  await tab.shows("#members td", `${name}|abc|Learner|Not started|–`);
   await tab.inspect("many-problems");
 }
 
 /** The answer of a proxy is neither a start nor a healthy member. @param {Script} script */
 async function checkProxyErrors(script) {
-  for (const status of [503, 200]) {
-    script.response = { status, body: "<h1>A page of the proxy</h1>" };
+  script.verdict = ""; // as if the proxy had dropped the query
+  for (const [status, body] of [[200, script.text()], [503, "<h1>Down</h1>"], [200, "<h1>Log in</h1>"]]) {
+    script.response = { status, body };
     await script.tab.page.clock.fastForward(1000);
     await script.tab.shows("[data-state=silent] #advice", new RegExp(`HTTP status ${status} `));
   }
@@ -162,7 +161,7 @@ async function checkProxyErrors(script) {
 /** @param {import("playwright-core").Browser} browser @param {string} url */
 async function checkScripted(browser, url) {
   const script = await Script.open(browser, url);
-  for (const check of [checkFigures, checkGaps, checkProblems, checkMembers, checkProxyErrors]) {
+  for (const check of [checkFigures, checkGaps, checkVerdict, checkProxyErrors]) {
     await check(script);
   }
   await script.tab.page.close();

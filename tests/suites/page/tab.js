@@ -31,7 +31,7 @@ class Tab {
   static async open(browser, url, prepare) {
     const page = await browser.newPage({ viewport: LAPTOP, locale: "en-GB" });
     const tab = Object.assign(new Tab(), { page });
-    const metrics = url.replace(/ui\/?$/, "metrics");
+    const metrics = url.replace(/ui\/?$/, "metrics?verdict");
     page.setDefaultTimeout(PATIENCE_MS);
     page.on("pageerror", (error) => tab.faults.push(String(error.stack)));
     // Chromium logs each violation of the content security policy, but also each failed poll.

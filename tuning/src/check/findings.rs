@@ -1,5 +1,5 @@
 //! Compares what the members report with the advice, without any I/O. Whether the members run, and
-//! have a leader and no alarm, is left to the health verdict.
+//! have a leader, room and no alarm, is left to the health verdict.
 
 use std::collections::BTreeSet;
 
@@ -111,10 +111,9 @@ impl Observation<'_> {
 
     /// The server's name and API version.
     pub fn server(&self) -> String {
-        let name = match (self.fsync(), self.metrics.0.is_empty()) {
-            (Some(_), _) => "Ringbolt, API",
-            (None, true) => "API",
-            (None, false) => "etcd",
+        let name = match self.member.server() {
+            Some("Ringbolt") => "Ringbolt, API",
+            server => server.unwrap_or("API"),
         };
         match self.release() {
             Some(release) => format!("Ringbolt {release}, API {}", self.status.version),
@@ -125,14 +124,6 @@ impl Observation<'_> {
     /// The member's Ringbolt release. `None` on etcd, and on a Ringbolt that does not report it.
     fn release(&self) -> Option<&str> {
         self.metrics.info("ringbolt_build_info", "version")
-    }
-
-    /// `None` if there is no quota, or it is not known.
-    pub fn quota_bytes(&self) -> Option<u64> {
-        let from_metrics = self.metrics.value("etcd_server_quota_backend_bytes").map(whole);
-        [from_metrics.unwrap_or(0), unsigned(self.status.db_size_quota)]
-            .into_iter()
-            .find(|it| *it > 0)
     }
 
     /// The member's `--fsync` mode. `None` on etcd, which does not report one.
@@ -159,8 +150,17 @@ pub fn judge(
     findings.push(versions(observations));
     for it in observations {
         let own = [fsync(it, advice), quota(it, advice), compaction(it), wal(it, advice)];
-        let own =
-            own.into_iter().chain([memory(it, advice), fullness(it), leader_changes(it)]).flatten();
+        let own = own.into_iter().chain([memory(it, advice), fullness(it), leader_changes(it)]);
+        // The verdict has the facts and the advice for a member that runs out of room.
+        let lacks_room = verdict.causes.iter().any(|cause| {
+            cause.resource.is_some() && (cause.check == "alarms" || cause.is_about(it.member))
+        });
+        let is_overruled = |finding: &Finding| {
+            lacks_room
+                && finding.level == Level::Ok
+                && ["quota", "fullness"].contains(&finding.check)
+        };
+        let own = own.flatten().filter(|finding| !is_overruled(finding));
         findings.extend(own.chain(symptoms(it)).map(|finding| finding.at(it.member)));
     }
     findings
@@ -182,10 +182,6 @@ fn cluster(view: &View, verdict: &Verdict, advice: &Advice) -> Vec<Finding> {
         findings.push(Finding::new(Level::Ok, "leader", facts, ""));
     }
     findings.retain(|finding| is_fine(finding.check));
-    for learner in view.members.iter().filter(|member| member.is_learner && member.runs()) {
-        let cause = format!("{} is a learner.", learner.label());
-        findings.push(Finding::new(Level::Note, "members", cause, "Promote it when it is ready."));
-    }
     findings
 }
 
@@ -222,7 +218,7 @@ fn fsync(observation: &Observation, advice: &Advice) -> Option<Finding> {
 }
 
 fn quota(observation: &Observation, advice: &Advice) -> Option<Finding> {
-    let (size, quota) = (unsigned(observation.status.db_size), observation.quota_bytes()?);
+    let (size, quota) = (unsigned(observation.status.db_size), observation.member.quota_bytes()?);
     let ratio = size as f64 / quota as f64;
     let facts = format!("dbSize is {}, {:.0} % of {}.", bytes(size), ratio * 100.0, bytes(quota));
     if let Some(plan) = advice.plan.as_ref().filter(|plan| quota < plan.provide.quota_bytes) {
@@ -233,29 +229,15 @@ fn quota(observation: &Observation, advice: &Advice) -> Option<Finding> {
         let next = format!("Set quota-backend-bytes to {wanted}, with the RAM that `plan` gives.");
         return Some(Finding::new(level, "quota", cause, &next));
     }
-    let next = "Writes stop at the quota. Compact, delete keys or raise quota-backend-bytes.";
-    Some(Finding::judged(ratio > FULL_RATIO, "quota", facts, next))
+    Some(Finding::new(Level::Ok, "quota", facts, ""))
 }
 
-/// Judges the member's fullest resource: quota, memory or disk. `None` on etcd and on older
-/// releases, where only the quota is known.
+/// Names the member's fullest resource. `None` on etcd, where only the quota is known.
 fn fullness(observation: &Observation) -> Option<Finding> {
-    let ratios = observation.metrics.series("ringbolt_fullness_ratio");
-    let (labels, ratio) = ratios.max_by(|one, other| one.1.total_cmp(&other.1))?;
-    let (resource, percent) = (labels.get("resource")?, ratio * 100.0);
+    let (resource, ratio) = observation.fsync().and(observation.member.fullest())?;
+    let percent = ratio * 100.0;
     let facts = format!("The {resource} is fullest, at {percent:.0} %. Writes stop at 100 %.");
-    let next = match resource {
-        "quota" => "Delete keys and compact, or raise quota-backend-bytes.",
-        "disk" => "Free space on the disk, or delete keys and compact.",
-        _ => {
-            "Give the member more memory, or delete keys and compact. If the figure stays \
-            high after that, defragment or restart it."
-        }
-    };
-    Some(match ratio >= 1.0 {
-        true => Finding::new(Level::Problem, "fullness", facts, next),
-        false => Finding::judged(ratio > FULL_RATIO, "fullness", facts, next),
-    })
+    Some(Finding::new(Level::Ok, "fullness", facts, ""))
 }
 
 fn compaction(observation: &Observation) -> Option<Finding> {

@@ -77,9 +77,7 @@ pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
         output::log(&format!("warning: {warning}"));
     }
     let view = observer.first_look();
-    let mut verdict = Verdict::of(&view);
-    // Drop the verdict's note on fullness, because our own check of it says more.
-    verdict.causes.retain(|cause| cause.check != "fullness");
+    let verdict = Verdict::of(&view);
 
     let plan = options.nodes.zip(options.pods).map(|(nodes, pods)| {
         let members = view.members.len().max(1) as u64;
@@ -148,7 +146,7 @@ fn finding_of(cause: &Cause, view: &View) -> Finding {
         // because the checks need that login.
         _ if cause.check == "endpoint" => Level::Problem,
         Severity::Problem => Level::Problem,
-        Severity::Warning => Level::Warning,
+        Severity::Warning | Severity::Caution => Level::Warning,
         Severity::Note => Level::Note,
     };
     let finding = Finding::new(level, cause.check, cause.cause.clone(), &cause.next_step);
@@ -169,7 +167,7 @@ fn member_row(observation: &Observation<'_>) -> MemberRow {
         revision: observation.revision(),
         db_size_bytes: unsigned(status.db_size),
         process_resident_bytes: member.resident_bytes(),
-        quota_bytes: observation.quota_bytes(),
+        quota_bytes: member.quota_bytes(),
         fsync: observation.fsync().map(str::to_owned),
     }
 }

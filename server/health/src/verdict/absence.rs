@@ -7,8 +7,8 @@ use crate::view::{Member, Presence, View};
 
 const NAME_IT: &str = "To see its details, name a URL of it in --endpoints.";
 const CHECK_ITS_URL: &str = "Check the URL, the firewall and the member's --listen-client-urls.";
-const CHECK_ITS_MACHINE: &str =
-    "Check its machine and its process, and then the network between the peers.";
+const CHECK_ITS_MACHINE: &str = "Start each missing member that is down. If it runs, check its \
+    machine, and the network between the peers.";
 const CHECK_ITS_PROCESS: &str = "If it has just started, read its log and check its peer port. \
     Otherwise check whether its process is stopped or swapping, and restart it.";
 const GIVE_METRICS: &str = "Check that it runs. If a firewall hides it, give an endpoint that \

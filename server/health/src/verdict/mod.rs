@@ -1,9 +1,11 @@
 //! Judges a view of a cluster, and names the causes and the next steps. Performs no I/O.
 
 mod absence;
+mod capacity;
 mod problems;
 #[cfg(test)]
 mod tests;
+mod unfinished;
 
 use std::collections::BTreeSet;
 
@@ -31,7 +33,7 @@ pub enum State {
     Unknown,
 }
 
-/// How urgent a cause is. A note leaves a cluster healthy.
+/// How urgent a cause is. A caution or a note leaves a cluster healthy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
@@ -39,6 +41,8 @@ pub enum Severity {
     Problem,
     /// All calls are served, but something needs attention.
     Warning,
+    /// Nothing is wrong yet, but somebody has to act before long.
+    Caution,
     /// A limit of this view, or a fact that is worth knowing.
     Note,
 }
@@ -56,6 +60,9 @@ pub struct Cause {
     /// The given endpoint that has failed, if that is the cause.
     #[serde(skip)]
     pub endpoint: Option<String>,
+    /// The resource that is running out, if that is the cause.
+    #[serde(skip)]
+    pub resource: Option<String>,
     /// What is the case, in full sentences.
     pub cause: String,
     /// What to do about it.
@@ -102,11 +109,20 @@ impl State {
 impl Cause {
     fn new(severity: Severity, check: &'static str, cause: String, next_step: &str) -> Cause {
         let next_step = next_step.to_owned();
-        Cause { severity, check, member: None, endpoint: None, cause, next_step }
+        Cause { severity, check, member: None, endpoint: None, resource: None, cause, next_step }
     }
 
     fn about(self, member: &Member, state: &'static str) -> Cause {
         Cause { member: Some((member.id, state)), ..self }
+    }
+
+    fn lacking(self, resource: &str) -> Cause {
+        Cause { resource: Some(resource.to_owned()), ..self }
+    }
+
+    /// Whether the cause is about this member.
+    pub fn is_about(&self, member: &Member) -> bool {
+        self.member.is_some_and(|(id, _)| id == member.id)
     }
 }
 
@@ -123,25 +139,15 @@ impl Verdict {
         let Some(quorum) = quorum(view).filter(|_| is_known) else {
             return Verdict::without_members(view);
         };
-        let mut causes = alarms(view);
-        let has_alarm = !causes.is_empty();
-        // Among equally urgent causes, the likely root comes before its consequences.
-        causes.extend(view.members.iter().filter_map(|member| absence::of(member, view, quorum)));
-        causes.extend(view.members.iter().flat_map(problems::of));
-        causes.extend(broken_links(view, quorum));
-        causes.extend(view.members.iter().filter_map(|member| service(member, view, quorum)));
-        causes.extend(leadership(view, quorum));
-        causes.extend(view.members.iter().flat_map(problems::of_keyspaces));
-        causes.extend(endpoints(view));
-        causes.sort_by_key(|cause| cause.severity);
-
+        let causes = causes(view, quorum);
+        let has_alarm = causes.iter().any(|cause| cause.check == "alarms");
         let is_writer = |it: &&Member| !problems::keeps_from_writing(it) && !is_missing(it);
         let has_writers = voters(view).filter(is_writer).count() >= majority(view);
         let serves = matches!(quorum, Quorum::Proven | Quorum::Reported);
         let accepts_writes = serves && has_writers && !has_alarm;
         let state = match causes.first() {
             _ if quorum == Quorum::Lost => State::NoQuorum,
-            Some(cause) if cause.severity != Severity::Note => State::Degraded,
+            Some(cause) if cause.severity <= Severity::Warning => State::Degraded,
             _ => State::Healthy,
         };
         let summary = match quorum {
@@ -188,6 +194,37 @@ impl Verdict {
     }
 }
 
+/// All causes, with the most urgent first.
+fn causes(view: &View, quorum: Quorum) -> Vec<Cause> {
+    // A member without a data directory has left its peers, so it would wrongly blame them.
+    let witness = view.witness.and_then(|id| view.member(id));
+    if let Some(witness) = witness.filter(|it| problems::reports(it, "directory_gone")) {
+        return problems::of(witness);
+    }
+    // Among equally urgent causes, the likely root comes before its consequences.
+    let mut causes = alarms(view);
+    causes.extend(view.members.iter().filter_map(|member| absence::of(member, view, quorum)));
+    causes.extend(view.members.iter().flat_map(problems::of));
+    let is_known = |full: &Cause| {
+        let mut known = causes.iter().filter(|it| it.resource == full.resource);
+        let member = |cause: &Cause| cause.member.map(|(id, _)| id);
+        known.any(|it| it.check == "alarms" || member(it) == member(full))
+    };
+    let full = view.members.iter().filter_map(capacity::of).filter(|it| !is_known(it));
+    causes.extend(Vec::from_iter(full));
+    causes.extend(broken_links(view, quorum));
+    causes.extend(view.members.iter().filter_map(|member| service(member, view, quorum)));
+    causes.extend(leadership(view, quorum));
+    causes.extend(view.members.iter().flat_map(problems::of_keyspaces));
+    causes.extend(endpoints(view));
+    // No change can be finished without a quorum.
+    if quorum != Quorum::Lost {
+        causes.extend(unfinished::learners(view).chain(unfinished::move_from_etcd(view)));
+    }
+    causes.sort_by_key(|cause| cause.severity);
+    causes
+}
+
 fn voters(view: &View) -> impl Iterator<Item = &Member> {
     view.members.iter().filter(|member| !member.is_learner)
 }
@@ -207,7 +244,9 @@ fn quorum(view: &View) -> Option<Quorum> {
         return Some(Quorum::Proven);
     }
     if reads.is_empty() {
-        let has_leader = view.members.iter().filter_map(Member::has_leader).max()?;
+        // A leader stays in office for a while after it has lost its followers.
+        let is_led = |it: &Member| Some(it.has_leader()? && !problems::reports(it, "no_quorum"));
+        let has_leader = view.members.iter().filter_map(is_led).max()?;
         return Some(if has_leader { Quorum::Reported } else { Quorum::Lost });
     }
     let has_leader = view.members.iter().any(|member| member.is_leader && member.runs());
@@ -226,22 +265,27 @@ fn summary(view: &View, state: State, accepts_writes: bool) -> String {
     let unchecked = voters(view).filter(is_unchecked).count();
     let leader = view.members.iter().find(|member| member.is_leader).map(Member::label);
     let leads = leader.map_or("there is a leader".to_owned(), |name| format!("{name} leads"));
+    // A member cannot tell whether the others have a quorum without it.
+    let witness = view.witness.and_then(|id| view.member(id));
+    let place = witness.map(|it| format!(" at {}", it.label())).unwrap_or_default();
+    let no_quorum = format!("No quorum: reads and writes fail{place}.");
+    let healthy = match view.is_moving() {
+        true => "Healthy, but the move from etcd is not finished",
+        false => "Healthy",
+    };
     match state {
-        State::NoQuorum if view.is_partial => "No quorum: reads and writes fail.".to_owned(),
+        State::NoQuorum if view.is_partial => no_quorum,
         State::NoQuorum if running < needed => {
             let found = match running {
                 0 => "none is".to_owned(),
                 1 => "only 1 is".to_owned(),
                 count => format!("only {count} are"),
             };
-            format!(
-                "No quorum: reads and writes fail. They need {needed} of the {all} voters, and \
-                 {found} known to run."
-            )
+            format!("{no_quorum} They need {needed} of the {all} voters, and {found} known to run.")
         }
-        State::NoQuorum => format!(
-            "No quorum: reads and writes fail. {running} of {all} voters run, but have no leader."
-        ),
+        State::NoQuorum => {
+            format!("{no_quorum} {running} of {all} voters run, but have no leader.")
+        }
         State::Degraded if !accepts_writes => {
             "Degraded: the cluster has a quorum, but writes fail.".to_owned()
         }
@@ -257,14 +301,15 @@ fn summary(view: &View, state: State, accepts_writes: bool) -> String {
             format!("Degraded: the cluster serves with {count} of its {all} voters. {spare}.")
         }
         State::Degraded => "Degraded: the cluster serves, but needs attention.".to_owned(),
-        _ if view.is_partial => format!("Healthy: the cluster has a quorum, and {leads}."),
-        _ if view.members.len() == 1 => "Healthy: the only member serves.".to_owned(),
+        _ if view.is_partial => format!("{healthy}: the cluster has a quorum, and {leads}."),
+        _ if view.members.len() == 1 => format!("{healthy}: the only member serves."),
         _ if running < all => format!(
-            "Healthy: the cluster has a quorum, and {leads}, but {unchecked} of its {all} voters \
+            "{healthy}: the cluster has a quorum, and {leads}, but {unchecked} of its {all} voters \
              could not be checked."
         ),
-        _ if all == 1 => format!("Healthy: the only voter runs, and {leads}."),
-        _ => format!("Healthy: all {all} voters run, and {leads}."),
+        _ if all == 1 => format!("{healthy}: the only voter runs, and {leads}."),
+        _ if all == 2 => format!("{healthy}: both voters run, and {leads}. Neither may fail."),
+        _ => format!("{healthy}: all {all} voters run, and {leads}."),
     }
 }
 
@@ -353,8 +398,8 @@ fn leadership(view: &View, quorum: Quorum) -> Option<Cause> {
         Quorum::Lost if voters(view).filter(may_run_elsewhere).count() >= majority(view) => (
             Severity::Problem,
             "If the missing members still run, they may have a quorum among themselves.",
-            "Ask one of them. If they are lost for good, see \"Loss of the quorum\" in the \
-             manual's cluster.md.",
+            "Ask one of them, or start them if they are down. If they are lost for good, see \
+             \"Loss of the quorum\" in the manual's cluster.md.",
         ),
         Quorum::Lost => (
             Severity::Problem,
@@ -382,25 +427,24 @@ fn alarms(view: &View) -> Vec<Cause> {
         }
     }
     let cause = |(kind, id): (&str, Option<u64>)| {
-        let (state, meaning, next) = match kind {
-            "NOSPACE" => (
-                "NOSPACE",
-                "its store has reached the quota or the memory limit",
-                "Delete keys and compact, or raise the quota or the memory limit. On etcd, also \
-                 defragment. Then run `etcdctl alarm disarm`.",
-            ),
-            "CORRUPT" => (
-                "CORRUPT",
-                "its data differs from that of the other members",
-                "Read its log, replace its data, and then run `etcdctl alarm disarm`.",
-            ),
-            _ => ("alarm", "its log says why", "Remove the cause, and run `etcdctl alarm disarm`."),
-        };
         let member = id.and_then(|id| view.member(id));
-        let name = member.map_or("A member".to_owned(), Member::label);
-        let cause = format!("{name} has the alarm {kind}: {meaning}.");
-        let member = member.map(|member| (member.id, state));
-        Cause { member, ..Cause::new(Severity::Problem, "alarms", cause, next) }
+        let alarm = |meaning, next| {
+            let name = member.map_or("A member".to_owned(), Member::label);
+            let cause = format!("{name} has the alarm {kind}: {meaning}.");
+            Cause::new(Severity::Problem, "alarms", cause, next)
+        };
+        let (state, cause) = match kind {
+            "NOSPACE" => ("NOSPACE", capacity::no_space(member, view)),
+            "CORRUPT" => {
+                let next = "Read its log, replace its data, and then run `etcdctl alarm disarm`.";
+                ("CORRUPT", alarm("its data differs from that of the other members", next))
+            }
+            _ => {
+                let next = "Remove the cause, and run `etcdctl alarm disarm`.";
+                ("alarm", alarm("its log says why", next))
+            }
+        };
+        Cause { member: member.map(|member| (member.id, state)), ..cause }
     };
     raised.into_iter().map(cause).collect()
 }

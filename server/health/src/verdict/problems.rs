@@ -1,7 +1,7 @@
 //! The problems that a member of Ringbolt reports about itself, in `ringbolt_health_problem`.
 //!
-//! The reasons that concern alarms, the leader and the peers are missing here, because the verdict
-//! finds those out for etcd too.
+//! The reasons that concern alarms, the leader, the peers and a nearly full store are missing here,
+//! because the verdict finds those out for etcd too.
 
 use super::{Cause, Severity};
 use crate::view::Member;
@@ -17,7 +17,7 @@ struct Problem {
     next_step: &'static str,
 }
 
-const PROBLEMS: [Problem; 11] = [
+const PROBLEMS: [Problem; 10] = [
     Problem {
         reason: "log_failed",
         severity: Severity::Problem,
@@ -100,26 +100,17 @@ const PROBLEMS: [Problem; 11] = [
         cause: "has other keys than one of its peers.",
         next_step: "See \"If members differ\" in the manual's moving-from-etcd.md.",
     },
-    Problem {
-        reason: "nearly_full",
-        severity: Severity::Note,
-        check: "fullness",
-        state: "nearly full",
-        cause: "has used at least 80 % of its quota, memory or disk.",
-        next_step: "`ringbolt-tuning check` shows which of them, and the largest prefixes.",
-    },
 ];
 
 /// The causes for the problems that the member reports.
 pub fn of(member: &Member) -> Vec<Cause> {
-    let is_full = member.metrics.series("ringbolt_fullness_ratio").any(|(_, ratio)| ratio >= 1.0);
-    let is_implied = |problem: &Problem| problem.reason == "nearly_full" && is_full;
     let cause = |problem: &Problem| {
         let cause = format!("{} {}", member.label(), problem.cause);
-        Cause::new(problem.severity, problem.check, cause, problem.next_step)
-            .about(member, problem.state)
+        let cause = Cause::new(problem.severity, problem.check, cause, problem.next_step);
+        let resource = problem.reason.strip_suffix("_full").map(str::to_owned);
+        Cause { resource, ..cause.about(member, problem.state) }
     };
-    reported(member).filter(|problem| !is_implied(problem)).map(cause).collect()
+    reported(member).map(cause).collect()
 }
 
 /// The causes for the other keyspaces of the member's process. A learner is skipped, because it is
@@ -130,8 +121,10 @@ pub fn of_keyspaces(member: &Member) -> impl Iterator<Item = Cause> {
         let (keyspace, cause) = (labels.get("keyspace")?, labels.get("cause")?);
         let cause =
             format!("The keyspace {keyspace} has a problem on {}: {cause}.", member.label());
-        let next =
-            format!("For the details, ask again at a client URL of the keyspace {keyspace}.");
+        let next = format!(
+            "For the details, run `ringbolt-admin status` with a client URL of the keyspace \
+             {keyspace}."
+        );
         Some(Cause::new(Severity::Problem, "keyspaces", cause, &next).about(member, "keyspace"))
     })
 }
@@ -141,8 +134,12 @@ pub fn keeps_from_writing(member: &Member) -> bool {
     reported(member).any(|problem| problem.severity == Severity::Problem)
 }
 
+/// Whether the member reports a problem with this value of the label `reason`.
+pub fn reports(member: &Member, reason: &str) -> bool {
+    let mut series = member.metrics.series("ringbolt_health_problem");
+    series.any(|(labels, value)| value > 0.0 && labels.get("reason") == Some(reason))
+}
+
 fn reported(member: &Member) -> impl Iterator<Item = &'static Problem> {
-    let series = member.metrics.series("ringbolt_health_problem").filter(|(_, value)| *value > 0.0);
-    let reasons: Vec<&str> = series.filter_map(|(labels, _)| labels.get("reason")).collect();
-    PROBLEMS.iter().filter(move |problem| reasons.contains(&problem.reason))
+    PROBLEMS.iter().filter(|problem| reports(member, problem.reason))
 }

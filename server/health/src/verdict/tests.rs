@@ -18,6 +18,8 @@ use crate::view::Answers;
 struct Cluster {
     answers: Vec<Answers>,
     listed: Vec<etcdserverpb::Member>,
+    /// The number of members that have ever been connected.
+    started: u64,
     /// The members that no peer hears from, although their connections are still open.
     frozen: Vec<u64>,
     /// The members to which no peer has a connection.
@@ -57,6 +59,7 @@ impl Cluster {
         Cluster {
             answers: (1..=3).map(answers).collect(),
             listed: (1..=3).map(listed).collect(),
+            started: 3,
             frozen: Vec::new(),
             disconnected: Vec::new(),
             series: Vec::new(),
@@ -104,6 +107,21 @@ impl Cluster {
         self.series.push((id, format!("ringbolt_health_problem{{reason=\"{reason}\"}} 1")));
     }
 
+    fn fill(&mut self, id: u64, ratio: f64) {
+        self.series.push((id, format!("ringbolt_fullness_ratio{{resource=\"memory\"}} {ratio}")));
+    }
+
+    /// The member runs Ringbolt in an unfinished move, and counts that many members of etcd.
+    fn convert(&mut self, id: u64, etcd_members: u64) {
+        let count = format!("ringbolt_mixed_etcd_members {etcd_members}");
+        self.series.push((id, format!("ringbolt_keyspace_info 1\nringbolt_mixed 1\n{count}")));
+    }
+
+    fn demote(&mut self, id: u64) {
+        self.status(id).is_learner = true;
+        self.at(id).read = Read::NotPossible;
+    }
+
     fn advertise_localhost(&mut self) {
         self.listed.iter_mut().for_each(|member| member.client_ur_ls = vec![url(1)]);
         self.answers.truncate(1);
@@ -134,7 +152,7 @@ impl Cluster {
 
     fn metrics(&self, id: u64, received: u64) -> Arc<Metrics> {
         let mut text = format!("etcd_server_id{{server_id=\"{id}\"}} 1\n");
-        for peer in (1..=3).filter(|peer| *peer != id) {
+        for peer in (1..=self.started).filter(|peer| *peer != id) {
             let is_up = !self.disconnected.contains(&id) && !self.disconnected.contains(&peer);
             let is_quiet = self.frozen.contains(&peer) || (self.is_etcd && peer != 2);
             let received = if is_quiet { 0 } else { received };
@@ -200,6 +218,43 @@ fn a_missing_member_is_named_with_the_cause() {
         (switch_off, Degraded, "ok, ok, unreachable", "not heard by m1 or m2"),
         (|it| it.cut_off(3), Degraded, "ok, ok, cut off", "m3 is cut off from the leader"),
         (add, Degraded, "not started, ok, ok, ok", "`etcdctl member remove 4`"),
+    ]);
+}
+
+#[test]
+fn a_learner_is_a_fault_only_if_the_cluster_lacks_its_vote() {
+    let beside_one_voter = |it: &mut Cluster| (2..=3).for_each(|id| it.demote(id));
+    let beside_three_voters = |it: &mut Cluster| {
+        it.listed.push(etcdserverpb::Member { id: 4, name: "m4".into(), ..it.listed[0].clone() });
+        it.listed[3].is_learner = true;
+        it.started = 4;
+    };
+    let removed = |it: &mut Cluster| it.listed.truncate(2);
+    check(&[
+        (|it| it.demote(3), Degraded, "ok, ok, ok", "any failure of a voter stops the cluster"),
+        (|it| it.demote(3), Degraded, "ok, ok, ok", "Promote it with `etcdctl member promote 3`"),
+        (beside_one_voter, Healthy, "ok, ok, ok", "m3 is a learner, so it has no vote"),
+        (beside_three_voters, Healthy, "ok, ok, ok, runs", "all 3 voters run"),
+        (removed, Healthy, "ok, ok", "both voters run, and m1 leads. Neither may fail."),
+    ]);
+}
+
+#[test]
+fn an_unfinished_move_is_named_and_leaves_the_cluster_healthy() {
+    let two_are_moved = |it: &mut Cluster| (1..=2).for_each(|id| it.convert(id, 1));
+    let all_are_moved = |it: &mut Cluster| (1..=3).for_each(|id| it.convert(id, 0));
+    let count_is_outdated = |it: &mut Cluster| (1..=3).for_each(|id| it.convert(id, 1));
+    let others_are_hidden = |it: &mut Cluster| {
+        it.convert(1, 2);
+        it.advertise_localhost();
+    };
+    check(&[
+        (|it| it.convert(1, 2), Healthy, "ok, ok, ok", "- m2 and m3 still run etcd."),
+        (|it| it.convert(1, 2), Healthy, "ok, ok, ok", "Ringbolt m2 2 follower ok 0 - 0 B etcd"),
+        (two_are_moved, Healthy, "ok, ok, ok", "- m3 still runs etcd."),
+        (all_are_moved, Healthy, "ok, ok, ok", "Healthy, but the move from etcd is not finished"),
+        (count_is_outdated, Healthy, "ok, ok, ok", "Next: Run `ringbolt-admin finish`"),
+        (others_are_hidden, Healthy, "ok, runs, runs", "- 2 members still run etcd."),
     ]);
 }
 
@@ -402,6 +457,10 @@ fn a_load_balancer_may_give_the_status_of_one_member_and_the_metrics_of_another(
 #[test]
 fn a_cluster_with_a_quorum_is_at_worst_degraded() {
     let no_space = |it: &mut Cluster| it.status(1).errors.push("memberID:2 alarm:NOSPACE ".into());
+    let quota_of_etcd = |it: &mut Cluster| {
+        it.status(1).errors.push("memberID:2 alarm:NOSPACE ".into());
+        (it.status(2).db_size, it.status(2).db_size_quota) = (99, 100);
+    };
     let corrupt = |it: &mut Cluster| it.status(1).errors.push("memberID:3 alarm:CORRUPT ".into());
     let two_disks_hang = |it: &mut Cluster| (1..=2).for_each(|id| it.report(id, "disk_stalled"));
     let lag = |it: &mut Cluster| {
@@ -415,7 +474,9 @@ fn a_cluster_with_a_quorum_is_at_worst_degraded() {
         (two_disks_hang, Degraded, "disk hangs, disk hangs, ok", "but writes fail"),
         (|it| it.report(2, "disk_full"), Degraded, "ok, disk full, ok", "m2 has a full disk"),
         (|it| it.report(2, "recovering"), Degraded, "ok, recovering, ok", "does not vote"),
-        (|it| it.report(1, "nearly_full"), Healthy, "nearly full, ok, ok", "at least 80 %"),
+        (|it| it.fill(1, 0.8), Healthy, "nearly full, ok, ok", "used 80 % of its memory"),
+        (|it| it.fill(1, 1.0), Degraded, "full, ok, ok", "give the member more memory"),
+        (quota_of_etcd, Degraded, "ok, NOSPACE, ok", "0` and `etcdctl defrag --cluster`, and"),
         (lag, Degraded, "ok, ok, far behind", "m3 is 9000 entries behind"),
     ]);
 }

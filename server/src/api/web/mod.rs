@@ -20,9 +20,11 @@ mod server;
 mod tests;
 mod websocket;
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ringbolt_health::Witness;
 use ringbolt_io::Io;
 
 pub use self::policy::Policy;
@@ -57,6 +59,8 @@ pub struct Router {
     port: Port,
     source: Rc<dyn StatusSource>,
     settings: Rc<Settings>,
+    /// Judges the metrics for the status page.
+    witness: RefCell<Witness>,
 }
 
 impl Router {
@@ -68,7 +72,7 @@ impl Router {
         source: Rc<dyn StatusSource>,
         settings: Rc<Settings>,
     ) -> Rc<Router> {
-        Rc::new(Router { io: io.clone(), port, source, settings })
+        Rc::new(Router { io: io.clone(), port, source, settings, witness: RefCell::default() })
     }
 }
 

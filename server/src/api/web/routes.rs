@@ -9,6 +9,8 @@
 //! /members       no      no      yes    also /raft/probing, /downgrade/enabled
 //! ```
 
+use std::time::Instant;
+
 use ringbolt_engine::peer::RINGBOLT_FIELD;
 use ringbolt_engine::state::Member;
 use serde_json::{Map, Value, json};
@@ -39,7 +41,7 @@ pub async fn handle(router: &Router, request: &Request) -> Response {
         }
         (Port::Client | Port::Metrics, "/metrics") => {
             source.collect_counts().await;
-            metrics(source, request)
+            metrics(router, request)
         }
         (Port::Client | Port::Metrics, _) if page::is_at(path) => page::respond(request),
         (Port::Client | Port::Metrics, _)
@@ -80,8 +82,16 @@ pub fn redirect(request: &Request, to: &str) -> Response {
 }
 
 /// Handles `/metrics` for any HTTP method. Only the Prometheus text format is supported.
-fn metrics(source: &dyn StatusSource, request: &Request) -> Response {
-    let mut response = Response::new(200, METRICS_TYPE, source.metrics());
+///
+/// The status page adds `?verdict`, and gets the verdict on these metrics as a last line. So it
+/// needs no further route through a proxy, and its verdict and its figures are of the same moment.
+fn metrics(router: &Router, request: &Request) -> Response {
+    let mut text = router.source.metrics();
+    if request.query().any(|(key, _)| key == "verdict") {
+        let report = router.witness.borrow_mut().report(&text, Instant::now());
+        text += &format!("# VERDICT {report}\n");
+    }
+    let mut response = Response::new(200, METRICS_TYPE, text);
     let accepted = request.field("accept-encoding").unwrap_or_default();
     let takes_gzip = accepted.split(',').any(|coding| {
         let mut parts = coding.split(';').map(str::trim);

@@ -105,16 +105,19 @@ fn members_of_two_releases_get_a_warning() {
 }
 
 #[test]
-fn the_fullest_resource_is_named() {
+fn a_lack_of_room_is_left_to_the_verdict() {
     let series = |name, ratio| format!("ringbolt_fullness_ratio{{resource=\"{name}\"}} {ratio}\n");
-    for (memory, level, text) in [
-        (0.2, Level::Ok, "disk is fullest, at 79 %"),
-        (0.81, Level::Warning, "memory is fullest, at 81 %"),
-        (1.0, Level::Problem, "memory is fullest, at 100 %"),
+    for (memory, text) in [
+        (0.2, "disk is fullest, at 79 %"),
+        (0.81, "has used 81 % of its memory"),
+        (1.0, "has used 100 % of its memory"),
     ] {
         let metrics = series("quota", 0.07) + &series("memory", memory) + &series("disk", 0.79);
-        let finding = fullness(&observe(&member(&metrics))).expect("a finding");
-        assert!(finding.level == level && finding.cause.contains(text), "{finding:?}");
+        let view = View { members: vec![member(&metrics)], ..View::default() };
+        let verdict = Verdict::of(&view);
+        let findings = judge(&view, &[observe(&view.members[0])], &verdict, &Advice::default());
+        let own = findings.iter().filter(|it| it.check == "fullness").map(|it| &it.cause);
+        let all = Vec::from_iter(own.chain(verdict.causes.iter().map(|it| &it.cause)));
+        assert!(all.len() == 1 && all[0].contains(text), "{all:?}");
     }
-    assert!(fullness(&observe(&member(""))).is_none());
 }

@@ -1,4 +1,5 @@
-//! The status page at `/ui`: one static response, which a browser fills from `/metrics`.
+//! The status page at `/ui`: one static response, which a browser fills from `/metrics`. The
+//! verdict on the health comes with the metrics, from `ringbolt_health::Witness`.
 //!
 //! The style and the script are inlined into the HTML. The content security policy names their
 //! hashes, which are computed from the same texts, so no other style or script can run.

@@ -1,4 +1,5 @@
-// Polls /metrics and shows the result. Text from the server only ever becomes a text node.
+// Polls /metrics and shows the result. The server judges its own health, by the rules of
+// `ringbolt-admin status`. Text from the server only ever becomes a text node.
 
 const POLL_MS = 1000;
 /** Longer than the 2 s for which the metrics port of a starting member holds back its answer. */
@@ -9,61 +10,13 @@ const WINDOW_MS = 5000;
 const GAP_MS = 10_000;
 const SPAN_MIN_MS = 60_000;
 const SPAN_MAX_MS = 300_000;
-const NAME_LENGTH_MAX = 64;
-/** The fullness from which the alerts and the log warn, too. */
-const NEARLY_FULL = 0.8;
 const NONE = "–";
 
 const STAGE_METRIC = "ringbolt_request_stage_duration_seconds";
-/** The methods whose failures count as those of writes and of reads. */
-const METHODS = { write: ["Put", "DeleteRange", "Txn"], read: ["Range"] };
 const STAGES = {
   write: { queue: "Queue", wal: "WAL", replication: "Replication", apply: "Apply", send: "Send" },
   read: { queue: "Queue", read_index: "Read index", execute: "Execute", send: "Send" },
 };
-
-/** The sentence and the next step for each `reason`, most serious first. `Quoted` text is code. */
-const PROBLEMS = new Map(Object.entries({
-  log_failed: ["This member cannot write to its WAL.",
-    "Read the error in its log, check the disk, and start the member again."],
-  directory_gone: ["This member's data directory was deleted or moved.",
-    "Do not stop it: its memory may be the only copy. Run `etcdctl snapshot save` on it first."],
-  corrupt_alarm: ["Writes are refused, because the members hold different data.",
-    "Run `etcdctl alarm list`, replace the member that it names, and disarm the alarm."],
-  no_quorum: ["This member cannot reach a quorum, so writes fail.",
-    "Run `ringbolt-admin status` to see which members are down. Only serializable reads work."],
-  no_leader: ["This member has no leader, so writes have to wait.",
-    "An election normally ends within seconds. If it does not, run `ringbolt-admin status`."],
-  disk_stalled: ["This member's disk has stopped responding.",
-    "Check the volume and the kernel's log."],
-  nospace_alarm: ["Writes are refused, because the store has reached its quota or memory limit.",
-    "Delete keys or raise the limit. Then compact, and run `etcdctl alarm disarm`."],
-  disk_full: ["This member's disk is full, so writes may be refused.",
-    "Free some space, or delete keys and compact. Writes then resume by themselves."],
-  memory_full: ["Writes are refused, because this member's memory is full.",
-    "Delete keys and compact, or raise the memory limit."],
-  fallen_out: ["This member has stopped applying writes, so it refuses watches and most reads.",
-    "Check its disk, its memory and its link to the leader. It then serves again by itself."],
-  installing_snapshot: ["This member is far behind, and is loading a snapshot from the leader.",
-    "Leave it running. It catches up by itself."],
-  recovering: ["This member may have lost writes, and does not vote until it has caught up.",
-    "Make sure that all other members are running."],
-  history_conflict: ["A peer holds a different history of this cluster's data.",
-    "Decide at once which data to keep. See “another history” in reference/recovery.md."],
-  members_differ: ["This member's keys differ from those of a peer.",
-    "Pause the move from etcd. See “If members differ” in the manual."],
-  peer_unreachable: ["Another member is unreachable.",
-    "Start the unreachable members, or check their peer URLs and the firewall."],
-  nearly_full: ["This member is running out of space.",
-    "Delete keys and compact, or raise the limit that is marked under Capacity."],
-}));
-/** A problem on the left is not worth a mention beside any of those on the right. */
-const IMPLIED_BY = new Map(Object.entries({
-  no_leader: ["no_quorum", "directory_gone"],
-  no_quorum: ["directory_gone"],
-  peer_unreachable: ["no_quorum", "directory_gone"],
-  nearly_full: ["nospace_alarm", "disk_full", "memory_full"],
-}));
 
 /**
  * @typedef {Record<string, string>} Labels
@@ -75,6 +28,15 @@ const IMPLIED_BY = new Map(Object.entries({
  * @typedef {{time: number, traffic?: Traffic}} Point A point without traffic is a gap.
  * @typedef {{at: number, label: string}} Tick `at` is 0 at the bottom and 1 at the top.
  * @typedef {{ticks: Tick[], place: (value: number) => number}} Axis
+ * @typedef {{id: string, name: string, role: string, state: string, level: string}} Member
+ * @typedef {object} Verdict
+ * @property {string} level
+ * @property {string} title
+ * @property {string} heading
+ * @property {string} details
+ * @property {{cause: string, next_step: string}[]} causes
+ * @property {Member[]} members
+ * @property {Record<string, {state: string, level: string} | undefined>} capacity
  */
 
 /** One response of /metrics. */
@@ -96,6 +58,8 @@ class Scrape {
       this.families.get(name)?.push({ labels, value: Number(value) });
     }
     this.id = this.labels("etcd_server_id").server_id;
+    /** @type {Verdict} */
+    this.verdict = JSON.parse(/\n# VERDICT ([^\n]*)\n$/.exec(text)?.[1] ?? "null");
   }
 
   /** @param {string} name @param {Labels} wanted */
@@ -139,13 +103,15 @@ function callsBetween(from, to, kind) {
     const index = buckets.findIndex((labels) => increase("_bucket", labels) >= share * count);
     return count > 0 ? [bounds[index - 1] ?? 0, bounds[index]] : undefined;
   };
-  /** @param {Scrape} scrape */
-  const failed = (scrape) => scrape
-    .all("etcd_server_request_duration_seconds_count", { success: "false" })
-    .reduce((sum, { labels, value }) => sum + (METHODS[kind].includes(labels.type) ? value : 0), 0);
+  /** @param {string} result */
+  const rate = (result) => {
+    const [before, after] =
+      [from, to].map((scrape) => scrape.value("ringbolt_requests_total", { kind, result }));
+    return (1000 * (after - before)) / (to.time - from.time);
+  };
   return {
-    rate: (1000 * count) / (to.time - from.time),
-    failures: (1000 * (failed(to) - failed(from))) / (to.time - from.time),
+    rate: rate("succeeded"),
+    failures: rate("failed"),
     p50: percentile(0.5),
     p99: percentile(0.99),
     means: Object.keys(STAGES[kind]).map((stage) => increase("_sum", { kind, stage }) / count),
@@ -227,21 +193,8 @@ function bytes(size) {
   return `${figure(size / 1024 ** power)} ${["B", "KiB", "MiB", "GiB", "TiB"][power]}`;
 }
 
-/**
- * Shortens a name, makes its control characters visible, and isolates it, so that a name that is
- * written from right to left does not reorder the sentence around it.
- * @param {string} name
- */
-function safeName(name) {
-  const signs = [...name];
-  const short = signs.slice(0, NAME_LENGTH_MAX).join("") + (signs[NAME_LENGTH_MAX] ? "…" : "");
-  const hidden = /[\p{Cc}\p{Bidi_Control}\p{Zl}\p{Zp}]/gu;
-  const shown = short.replace(hidden, (sign) => `\\u{${sign.charCodeAt(0).toString(16)}}`);
-  return `\u2068${shown}\u2069`;
-}
-
-/** @param {Labels} member */
-const nameOf = (member) => safeName(member.name || member.id);
+/** @param {string} text */
+const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 // Elements
 
@@ -384,68 +337,33 @@ const withCode = (text) =>
   text.split("`").map((part, index) => (index % 2 ? element("code", "", part) : part));
 
 /** @param {Scrape} scrape */
-function describeRole(scrape) {
-  const count = scrape.all("ringbolt_member_info").length;
-  const leader = scrape.labels("ringbolt_leader_info");
-  if (count === 1) return "It is the only member of its cluster.";
-  if (leader.id === scrape.id) return `It leads a cluster of ${count} members.`;
-  const role = scrape.value("etcd_server_is_learner") ? "It is a learner, and" : "It";
-  return `${role} follows ${nameOf(leader)}, which leads a cluster of ${count} members.`;
-}
-
-/** @param {Scrape} scrape */
-function showHealth(scrape) {
-  const active = scrape.all("ringbolt_health_problem").filter(({ value }) => value > 0);
-  const reasons = active.map(({ labels }) => labels.reason);
-  const order = [...PROBLEMS.keys(), ...reasons];
-  /** @param {Labels} problem */
-  const rank = ({ reason, severity }) =>
-    order.indexOf(reason) + (severity === "warning" ? order.length : 0);
-  const problems = active
-    .map(({ labels }) => labels)
-    .filter(({ reason }) => !IMPLIED_BY.get(reason)?.some((cause) => reasons.includes(cause)))
-    .sort((a, b) => rank(a) - rank(b));
-  if (!problems.length) {
-    const role = element("p", "", describeRole(scrape));
-    return showVerdict("healthy", "Healthy", "This member is healthy.", role);
-  }
-  const [[verdict, step], ...others] = problems.map(({ reason }) => PROBLEMS.get(reason) ?? [
-    `This member reports the problem “${safeName(reason)}”.`,
-    "Read its log, and run `ringbolt-admin status`.",
-  ]);
-  const isServing = problems[0].severity === "warning";
-  const advice = [
-    element("p", "", isServing ? "This member still serves clients. " : "", ...withCode(step)),
-    ...others.map(([sentence, next]) =>
-      element("p", "", element("b", "", sentence), " ", ...withCode(next))),
-  ];
-  if (isServing) showVerdict("warning", "Warning", verdict, ...advice);
-  else showVerdict("critical", "Unhealthy", verdict, ...advice);
+function showHealth({ verdict }) {
+  const causes = verdict.causes.map(({ cause, next_step }) =>
+    element("p", "", element("b", "", ...withCode(cause)), " ", ...withCode(next_step)));
+  if (verdict.details) causes.unshift(element("p", "", verdict.details));
+  showVerdict(verdict.level, verdict.title, verdict.heading, ...causes);
 }
 
 /** @param {Scrape} scrape */
 function showHeader(scrape) {
   const { keyspace, fsync } = scrape.labels("ringbolt_keyspace_info");
   const facts = [
-    ...(keyspace === "default" ? [] : [["Keyspace", safeName(keyspace)]]),
+    ...(keyspace === "default" ? [] : [["Keyspace", keyspace]]),
     ["Keys", whole(scrape.value("etcd_debugging_mvcc_keys_total"))],
     ["Revision", whole(scrape.value("etcd_debugging_mvcc_current_revision"))],
     ["Fsync", fsync],
     ["Version", scrape.labels("ringbolt_build_info").version],
   ];
-  const { name } = scrape.labels("ringbolt_member_info", { id: scrape.id });
-  fill("#name", nameOf({ name, id: scrape.id }));
+  fill("#name", scrape.verdict.members.find(({ id }) => id === scrape.id)?.name ?? scrape.id);
   fill("#facts",
     ...facts.map(([label, text]) => element("li", "", `${label} `, element("b", "", text))));
 }
 
-/** @param {Scrape} scrape @param {Labels} member */
+/** @param {Scrape} scrape @param {Member} member */
 function memberRow(scrape, member) {
   const isSelf = member.id === scrape.id;
   const leader = scrape.labels("ringbolt_leader_info").id;
   const isUp = isSelf || scrape.value("etcd_network_active_peers", { Remote: member.id }) === 1;
-  const role = member.learner === "true" ? "Learner" : leader ? "Follower" : "Voter";
-  const connection = isUp ? "Connected" : member.name ? "Unreachable" : "Not started";
   const lag = isSelf
     ? scrape.value("etcd_server_proposals_committed_total") -
       scrape.value("etcd_server_proposals_applied_total")
@@ -455,17 +373,18 @@ function memberRow(scrape, member) {
   const isKnown = leader !== undefined && (isUp ? lag >= 0 : lag > 0);
   const behind = `${whole(lag)} ${lag === 1 ? "entry" : "entries"} behind`;
   return element("tr", "",
-    element("td", "", nameOf(member), isSelf ? element("small", "", " this member") : ""),
+    element("td", "", member.name, isSelf ? element("small", "", " this member") : ""),
     element("td", "id", element("code", "", member.id)),
-    element("td", "", member.id === leader ? element("span", "leader", "Leader") : role),
-    element("td", isUp ? "up" : "down", isSelf ? "Running" : connection),
-    isKnown ? element("td", "", lag ? behind : "Up to date") : element("td", "unknown", NONE));
+    element("td", "", element("span", member.role, capitalized(member.role))),
+    element("td", `state ${member.level}`, capitalized(member.state)),
+    isKnown
+      ? element("td", lag ? member.level : "", lag ? behind : "Up to date")
+      : element("td", "unknown", NONE));
 }
 
 /** @param {Scrape} scrape */
 function showMembers(scrape) {
-  const members = scrape.all("ringbolt_member_info").map(({ labels }) => labels);
-  members.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+  const { members } = scrape.verdict;
   fill("#members tbody", ...members.map((member) => memberRow(scrape, member)));
   const leader = scrape.labels("ringbolt_leader_info");
   // A peer that runs etcd reports its progress only to the leader.
@@ -473,7 +392,7 @@ function showMembers(scrape) {
     ({ labels, value }) => value && !scrape.all("ringbolt_peer_lag_entries", labels).length);
   let note = leader.id ? "" : "No leader is known";
   if (leader.id && leader.id !== scrape.id && lacksLag) {
-    note = `Only the leader, ${nameOf(leader)}, knows the lag of every peer`;
+    note = "Only the leader knows the lag of every peer";
   }
   fill("#members-note", note);
 }
@@ -492,10 +411,10 @@ function showCapacity(scrape) {
     const ratio = scrape.value("ringbolt_fullness_ratio", { resource });
     // Rounded down, because 100% means that writes are refused.
     const percent = ratio > 0 && ratio < 0.01 ? "< 1%" : `${Math.floor(100 * ratio + 1e-9)}%`;
-    const state = ratio >= 1 ? "Full · " : ratio >= NEARLY_FULL ? "Nearly full · " : "";
-    const text = ratio >= 0 ? state + percent : NONE;
+    const lack = scrape.verdict.capacity[resource];
+    const text = ratio >= 0 ? (lack ? `${lack.state} · ` : "") + percent : NONE;
     const row = bar([name, element("small", "", detail)], ratio, text);
-    if (state) row.dataset.state = ratio >= 1 ? "critical" : "warning";
+    if (lack) row.dataset.state = lack.level;
     return row;
   }));
 }
@@ -514,7 +433,7 @@ function showCalls(kind, calls) {
   fill(`#${kind} .rate b`, calls?.failures ? `${figure(calls.failures)}/s fail` : "");
   plot(`#${kind} .detail`, timeAxis,
     [(traffic) => middle(traffic[kind].p50), (traffic) => middle(traffic[kind].p99)],
-    `No ${kind}s over gRPC in this period`);
+    `No ${kind}s in this period`);
   const means = calls?.means ?? [];
   const total = means.reduce((sum, mean) => sum + mean, 0);
   fill(`#${kind} .bars`, ...Object.values(STAGES[kind]).map((name, index) => {
@@ -549,7 +468,7 @@ function showSilence(failure) {
     return showVerdict("waiting", "Starting", "This member is starting.", element("p", "", advice));
   }
   let cause = "The connection failed, so the server may have stopped.";
-  if (status) cause = `The response has HTTP status ${status} and no metrics. Check the proxy.`;
+  if (status) cause = `The response has HTTP status ${status} and no verdict. Check the proxy.`;
   if (failure instanceof DOMException) {
     cause = "The request timed out, so the server may be frozen, cut off or still starting.";
   }
@@ -560,14 +479,14 @@ function showSilence(failure) {
 async function poll() {
   // The URL is relative for the sake of proxies, and has no password, which `fetch` would refuse.
   const { origin, pathname } = location;
-  const url = new URL(pathname.endsWith("/") ? "../metrics" : "metrics", origin + pathname);
+  const url = new URL(`${pathname.endsWith("/") ? "../" : ""}metrics?verdict`, origin + pathname);
   let scrape, failure;
   try {
     const signal = AbortSignal.timeout(TIMEOUT_MS);
     const response = await fetch(url, { cache: "no-store", signal });
     const text = await response.text();
     const parsed = new Scrape(text);
-    if (response.ok && parsed.id) scrape = parsed;
+    if (response.ok && parsed.id && parsed.verdict) scrape = parsed;
     else failure = [response.status, text];
   } catch (error) {
     failure = error;

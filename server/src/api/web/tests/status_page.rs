@@ -46,6 +46,13 @@ fn the_policy_allows_only_the_inline_style_and_script() {
 }
 
 #[test]
+fn only_the_page_gets_a_verdict_with_the_metrics() {
+    let body = |path| get(Port::Metrics, FakeStatus::default(), path);
+    assert!(!body("/metrics").contains("VERDICT"));
+    assert!(body("/metrics?verdict").contains("a_metric 1\n# VERDICT {"));
+}
+
+#[test]
 fn only_get_and_head_are_allowed() {
     let send = |method| send_request(Port::Client, FakeStatus::default(), method, "/ui");
     assert_eq!(status_and_body(&send("HEAD")), (200, ""));
