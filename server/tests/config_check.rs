@@ -79,10 +79,7 @@ fn listeners_that_cannot_be_bound_here_get_a_warning() {
     let binds_anything = fs::read_to_string("/proc/sys/net/ipv4/ip_nonlocal_bind");
     let binds_anything = binds_anything.is_ok_and(|it| it.trim() == "1");
     for (url, warning) in [
-        (
-            "http://192.0.2.77:2381",
-            Some("cannot listen on the address").filter(|_| !binds_anything),
-        ),
+        ("http://192.0.2.77:2381", (!binds_anything).then_some("cannot listen on the address")),
         ("unix://taken", Some("taken by another kind of file")),
         ("unix://none/m.sock", Some("directory of a socket does not exist")),
         ("http://127.0.0.2:2381", None),

@@ -755,7 +755,7 @@ PARTS=(wal_dir refusals cluster left_behind restored restored_in_place to_etcd d
 is_quick || PARTS+=(stopped flags wal_dir_inside linked new_writes alarm tls auto_tls rejoin
     waiting owner forced resources full_undo pooled renames kills hidden_writes to_etcd_places
     to_etcd_joined to_etcd_restored to_etcd_refusals to_etcd_kills not_a_member history
-    assess_obstacles releases)
+    assess_obstacles assess_peak releases)
 [ $# = 0 ] || PARTS=("$@")
 for part in "${PARTS[@]}"; do
     echo "== $part, after $SECONDS s"

@@ -38,6 +38,10 @@ pub const NO_EFFECT: &[(&str, &str)] = &[
 const GATES_REASON: &str =
     "only the gates FollowerCommit and LostMachineDetection change this server's behaviour";
 
+/// What changes for a cluster that has enabled etcd's lease checkpoints.
+pub(super) const NO_LEASE_CHECKPOINTS: &str = "the gate LeaseCheckpoint is not supported, so \
+    leases can expire later than in etcd: each election renews them to their full TTL";
+
 /// Returns the warning for a flag that has no effect.
 pub(super) fn warning(name: &str, reason: &str) -> Notice {
     let fields = vec![("flag", format!("--{name}").into()), ("reason", reason.into())];
@@ -56,14 +60,16 @@ pub(super) fn warnings(config: &Config) -> Vec<Notice> {
         "feature-gates" => gates_warning(&config.feature_gates),
         _ => Some(warning(name, reason(name, config)?)),
     };
-    changed.filter_map(|flag| warn(flag.name)).chain(lease_warning(&config.feature_gates)).collect()
+    changed.filter_map(|flag| warn(flag.name)).chain(lease_warning(config)).collect()
 }
 
-fn lease_warning(gates: &Gates) -> Option<Notice> {
-    let text = "the gate LeaseCheckpoint is not supported, so leases can expire later than in \
-                etcd: each election renews them to their full TTL";
-    let fields = vec![("flag", "--feature-gates".into())];
-    gates.asks_for_lease_checkpoints().then(|| Notice::warn(text, fields))
+/// The warning for `LeaseCheckpoint`, unless that about a removed flag for it has said the same.
+fn lease_warning(config: &Config) -> Option<Notice> {
+    let removed =
+        ["experimental-enable-lease-checkpoint", "experimental-enable-lease-checkpoint-persist"];
+    let is_told = removed.iter().any(|it| config.settings.is_set(it) && config.settings.flag(it));
+    let warning = Notice::warn(NO_LEASE_CHECKPOINTS, vec![("flag", "--feature-gates".into())]);
+    (config.feature_gates.asks_for_lease_checkpoints() && !is_told).then_some(warning)
 }
 
 /// The warning for `--feature-gates`. It names the gates that have no effect, because another gate

@@ -32,7 +32,7 @@ pub const LOST_MACHINE_DETECTION: &str = "LostMachineDetection";
 const OWN_GATES: [&str; 2] = [FOLLOWER_COMMIT, LOST_MACHINE_DETECTION];
 /// etcd's gates that keep a lease's remaining time across elections. Ringbolt lacks that, which
 /// clients can notice, unlike the lack of the other gates.
-const LEASE_GATES: [&str; 2] = ["LeaseCheckpoint", "LeaseCheckpointPersist"];
+pub(super) const LEASE_GATES: [&str; 2] = ["LeaseCheckpoint", "LeaseCheckpointPersist"];
 
 /// Name, stage and default of our own gates and of every feature gate in etcd 3.7.
 pub const GATES: &[(&str, Stage, bool)] = &[

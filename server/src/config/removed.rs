@@ -8,6 +8,7 @@
 //! Source: the flags and file keys that etcd 3.4.23, 3.5.37 and 3.6.18 accept.
 
 use super::effect::{self, early_reason};
+use super::gates::LEASE_GATES;
 use super::notice::Notice;
 use super::table::{self, Flag, Group, Kind};
 use super::value::{Settings, Source, Value};
@@ -177,7 +178,11 @@ fn replacement(name: &str, fate: Fate, successor: &str, value: &Value, all: &Set
         ("flag", format!("--{name}").into()),
         ("successor", format!("--{successor}={value}").into()),
     ];
-    fields.extend(early_reason(successor, all).map(|reason| ("no-effect", reason.into())));
+    if matches!(fate, Gate(gate) if LEASE_GATES.contains(&gate) && all.flag(name)) {
+        fields.push(("difference", effect::NO_LEASE_CHECKPOINTS.into()));
+    } else {
+        fields.extend(early_reason(successor, all).map(|reason| ("no-effect", reason.into())));
+    }
     Notice::warn(REPLACED, fields)
 }
 

@@ -72,15 +72,17 @@ part_assess() {
     says 'upper bounds are loose'
 
     stop_members 1
-    start_cluster 1
+    launch_1 --listen-client-http-urls="$http"
+    await_ready 1
     assess 4 --endpoints "$(client_url 1)"
+    assess 4 --endpoints "$http"
     says 'run Ringbolt already'
-    [ "$(curl -fsS "$(client_url 1)/metrics" | awk '/^ringbolt_store_stored_bytes/ { print $2 + 0 }')" = "$stored" ] ||
+    [ "$(curl -fsS "$http/metrics" | awk '/^ringbolt_store_stored_bytes/ { print $2 + 0 }')" = "$stored" ] ||
         fail "the converted store does not have the assessed size $stored"
     kill_members 1
 }
 
-is_assessed_as() { MAY_FAIL=1; (assess "$@") 2>/dev/null; local status=$?; MAY_FAIL=; return $status; }
+is_assessed_as() { (MAY_FAIL=1 assess "$@") 2>/dev/null; }
 
 part_assess_obstacles() {
     fresh --quota-backend-bytes=400000
@@ -107,4 +109,20 @@ part_assess_obstacles() {
     assess 1 --endpoints "$(client_url 1)" --user reader:wrong
     says 'check --user and its password'
     kill_members 1 2
+}
+
+part_assess_peak() { # the estimate for a snapshot, beside the server's real peak
+    local key estimate peak
+    fresh
+    start_etcd 1
+    for key in $(seq 160); do head -c 700000 /dev/urandom | at 1 put "$key" >/dev/null; done
+    at 1 snapshot save "$WORK/large.db" >/dev/null 2>&1
+    stop_members 1
+    assess 0 --json "$WORK/large.db"
+    estimate=$(assessed .needs.peak_ram_bytes)
+    start_cluster 1
+    peak=$(awk '/^VmHWM/ { print $2 * 1024 }' "/proc/${PIDS[1]}/status")
+    echo "estimate $estimate, peak $peak"
+    [ "$estimate" -ge "$peak" ] || fail "the conversion has taken more memory than was estimated"
+    kill_members 1
 }

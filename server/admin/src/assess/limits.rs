@@ -11,6 +11,8 @@ pub const SAMPLE_PREFIXES: [&str; 4] = [
 ];
 /// The keys that are read from each of those ranges.
 pub const SAMPLE_KEYS_MAX: i64 = 16;
+/// How much is read of the response to a call that is expected to be refused.
+pub const REFUSAL_BYTES_MAX: u64 = 64 * 1024;
 /// A larger size in a member's status is not believed. This keeps the estimates from overflowing.
 pub const DATABASE_BYTES_MAX: u64 = 1 << 48;
 /// Reading a snapshot may take this fraction of the free memory. The rest stays with the other

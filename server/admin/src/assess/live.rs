@@ -4,11 +4,13 @@
 //! bytes that the store uses. Its memory in Ringbolt also depends on how many versions those bytes
 //! are, which the metrics bound. Only without them is a sample read from a few narrow ranges.
 
-use ringbolt_client::{Endpoint, http_get};
+use std::time::Duration;
+
+use ringbolt_client::{Code, Endpoint, Status, http_get};
 use ringbolt_connect::flags::{COMMAND_TIMEOUT_DEFAULT, ConnectionOptions, Settings};
 use ringbolt_connect::text::shell_word;
-use ringbolt_health::Client;
 use ringbolt_health::metrics::Metrics;
+use ringbolt_health::{Call, Client};
 use ringbolt_proto::etcdserverpb::{
     Member, MemberListRequest, MemberListResponse, RangeRequest, RangeResponse, ResponseHeader,
     StatusRequest, StatusResponse,
@@ -16,7 +18,7 @@ use ringbolt_proto::etcdserverpb::{
 use ringbolt_proto::method::Name;
 use ringbolt_server::disk::Needs;
 
-use super::limits::{DATABASE_BYTES_MAX, SAMPLE_KEYS_MAX, SAMPLE_PREFIXES};
+use super::limits::{DATABASE_BYTES_MAX, REFUSAL_BYTES_MAX, SAMPLE_KEYS_MAX, SAMPLE_PREFIXES};
 use super::{Alarms, Store, release};
 use crate::client::{settings, warn_of_flags};
 
@@ -39,6 +41,7 @@ struct Probe {
     header: ResponseHeader,
     /// `None` if the endpoint does not serve the member's own metrics, as a proxy does not.
     metrics: Option<Metrics>,
+    is_ringbolt: bool,
 }
 
 /// Asks the endpoints of `connection`. `budget` is `--memory-budget`.
@@ -62,7 +65,7 @@ pub fn ask(connection: ConnectionOptions, budget: u64) -> Result<Answer, String>
         return Err(format!("{first} and {other} are in different clusters; assess one at a time"));
     }
     let next = command("ringbolt-admin status", &first.url);
-    let (ours, etcds): (Vec<_>, Vec<_>) = probes.into_iter().partition(Probe::is_ringbolt);
+    let (ours, etcds): (Vec<_>, Vec<_>) = probes.into_iter().partition(|it| it.is_ringbolt);
     let mut obstacles = Vec::from_iter(failures.iter().map(|it| format!("cannot ask {it}")));
     obstacles.extend(etcds.iter().filter(|it| it.status.leader == 0).map(|it| {
         format!("{} has no leader; start the members that are down before you move one", it.url)
@@ -89,11 +92,11 @@ impl Probe {
         let timeout = settings.command_timeout.unwrap_or(COMMAND_TIMEOUT_DEFAULT);
         let metrics = http_get(&endpoint, "/metrics", timeout).map(|text| Metrics::parse(&text));
         let metrics = metrics.ok().filter(|it| it.member_id() == Some(header.member_id));
-        Ok(Probe { url, client, status, header, metrics })
-    }
-
-    fn is_ringbolt(&self) -> bool {
-        self.count("ringbolt_store_stored_bytes").is_some()
+        let is_ringbolt = match &metrics {
+            Some(metrics) => metrics.value("ringbolt_store_stored_bytes").is_some(),
+            None => serves_activity(&mut client, timeout),
+        };
+        Ok(Probe { url, client, status, header, metrics, is_ringbolt })
     }
 
     /// The cluster's version is that of its oldest member, which need not be this one.
@@ -206,6 +209,16 @@ impl Probe {
             )
         })
     }
+}
+
+/// Whether the member has a service that only Ringbolt has. Ringbolt refuses the empty request or
+/// the caller, whereas etcd does not know the service.
+fn serves_activity(client: &mut Client, time_max: Duration) -> bool {
+    let bytes_max = REFUSAL_BYTES_MAX;
+    let call = Call { method: Name::ActivityTop, request: Vec::new(), time_max, bytes_max };
+    let error = client.exchange(&call, &mut |_| Ok(())).err();
+    let code = error.as_ref().and_then(Status::of).map(|status| status.code);
+    matches!(code, Some(Code::InvalidArgument | Code::PermissionDenied))
 }
 
 /// The client's advice for etcd's refusal names a flag that only other commands have.

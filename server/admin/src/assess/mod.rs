@@ -122,8 +122,9 @@ fn assess(options: Options) -> Result<Report, String> {
     Ok(Report::new(store, settings))
 }
 
-/// The major and the minor number of a version such as `3.7.5`.
+/// The major and the minor number of a version such as `3.7.5`. A cluster has the version 3.0 until
+/// all its members have told theirs, so that counts as unknown.
 fn release(version: &str) -> Option<(u32, u32)> {
     let mut numbers = version.split('.').map(|number| number.parse().ok());
-    numbers.next().flatten().zip(numbers.next().flatten())
+    numbers.next().flatten().zip(numbers.next().flatten()).filter(|release| *release != (3, 0))
 }

@@ -166,9 +166,11 @@ impl Figures {
     fn of(store: &Store) -> Figures {
         let (needs, whole) = (&store.needs, |bytes: u64| bytes.next_multiple_of(MIB));
         let disk_bytes = sizing::disk_bytes(needs.stored_bytes, store.members as u64);
+        // A small store runs in less, but then leaves its clients next to nothing.
+        let without_data = sizing::ram_bytes(0, 0);
         Figures {
             is_upper_bound: store.is_live,
-            ram_bytes: whole(needs.memory_bytes.max(needs.peak_bytes())),
+            ram_bytes: whole(needs.memory_bytes.max(needs.peak_bytes()).max(without_data)),
             peak_ram_bytes: whole(needs.peak_bytes()),
             stored_bytes: needs.stored_bytes,
             conversion_disk_bytes: whole(needs.disk_bytes()),
@@ -248,11 +250,14 @@ fn fit(
 ) -> (Option<String>, Vec<String>) {
     let (mut obstacle, mut warnings) = (None, Vec::new());
     if let Some(limit) = line.memory_limit_bytes.filter(|limit| *limit < figures.ram_bytes) {
-        let (limit, mib) = (size_text(limit), figures.ram_bytes / MIB);
-        let text = format!("the memory limit is {limit}");
-        match store.is_live {
-            true => warnings.push(format!("{text}, which may be too low; a snapshot will tell")),
-            false => obstacle = Some(format!("{text}; raise it to more than {mib} MiB")),
+        let text = format!("the memory limit is {}", size_text(limit));
+        let advice = format!("{text}; raise it to more than {} MiB", figures.ram_bytes / MIB);
+        if store.is_live {
+            warnings.push(format!("{text}, which may be too low; a snapshot will tell"));
+        } else if limit < store.needs.memory_bytes {
+            obstacle = Some(advice);
+        } else {
+            warnings.push(advice);
         }
     }
     if let Some(limit) = line.startup_s.filter(|limit| *limit < figures.conversion_s.slow_disk) {

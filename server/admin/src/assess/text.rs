@@ -57,11 +57,12 @@ fn next_step(report: &Report) -> &'static str {
         }
         Verdict::Blocked => "Next, remove what stands in the way, and run this command again.",
         Verdict::Ready if report.store.as_ref().is_some_and(|store| store.is_live) => {
-            "Next, take a snapshot. It is your backup for the move, and gives closer figures:"
+            "Next, take a snapshot, as your backup and for closer figures. With auth, this needs \
+             root:"
         }
         Verdict::Ready => {
-            "Next, follow \"Moving from etcd\" in the manual. Once you have stopped a member, check \
-             its files:"
+            "Next, follow \"Moving from etcd\" in the manual. Once you have stopped a member, \
+             check its files:"
         }
     }
 }
@@ -90,13 +91,14 @@ fn needs(figures: &Figures) -> String {
     };
     let heading = match figures.is_upper_bound {
         true => {
-            "Each member needs at most this. These are upper bounds, because the store was not read:"
+            "Each member needs at most this. These are upper bounds, because the store was not \
+             read:"
         }
         false => "Each member needs:",
     };
     format!(
-        "{heading}\n  RAM         {}, plus room to grow; the conversion and a restart peak at up to {}\n  \
-         disk        {} free for the conversion, and {} in the long run\n  \
+        "{heading}\n  RAM         {}, plus room to grow; the conversion and a restart peak at \
+         up to {}\n  disk        {} free for the conversion, and {} in the long run\n  \
          conversion  {}\n  restart     {}\n",
         size(figures.ram_bytes),
         size(figures.peak_ram_bytes),

@@ -121,15 +121,17 @@ impl Review {
             (Some(flag), Some(reason)) => {
                 self.without_effect.push((format!("{flag}={}", gates.join(",")), reason));
             }
-            // A removed flag whose successor takes its value works as before.
-            (Some(_), None) if field("successor").is_some() => {}
+            // A removed flag whose successor takes its value usually works as before.
+            (Some(flag), None) if field("successor").is_some() => {
+                self.different.extend(field("difference").map(|text| (flag, text)));
+            }
             (Some(flag), None) => self.different.push((flag, notice.message.clone())),
             (None, _) => self.warnings.push(report::sentence(notice)),
         }
     }
 }
 
-/// The differences about which a start does not warn. Source: docs/reference/differences-from-etcd.md.
+/// The differences about which a start does not warn.
 fn differences(config: &Config) -> Vec<(String, String)> {
     let name = &config.name;
     let default_directory = format!(

@@ -156,7 +156,9 @@ impl Kind {
         const UNKNOWN_KIND: &str =
             "it is no pod manifest, systemd unit, environment file or configuration file of etcd";
         let mut lines = text.lines().map(str::trim).filter(|line| !unit::is_comment(line));
-        if text.starts_with("#!") {
+        if text.trim().is_empty() {
+            return Err("it is empty; check the command that has written it".to_owned());
+        } else if text.starts_with("#!") {
             return Err(format!(
                 "{UNKNOWN_KIND}; check the flags of a script with: ringbolt config check FLAGS"
             ));
@@ -178,7 +180,8 @@ impl Kind {
 }
 
 fn read_text(path: &Path) -> std::io::Result<String> {
-    process::read_text(path, CONFIG_FILE_BYTES_MAX).map(|text| text.replace("\r\n", "\n"))
+    process::read_text(path, CONFIG_FILE_BYTES_MAX)
+        .map(|text| text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 fn at(path: &Path, cause: &str) -> String {

@@ -69,7 +69,8 @@ fn etcd_is_found_behind_scripts_and_entry_points() {
     };
     assert_eq!(flags("args: [--name=a]").unwrap(), "--name=a");
     let script = "command: [sh, -ec]\n    args:\n    - |\n      chown -R etcd /var/lib/etcd\n      \
-                  cd /; exec etcd --name $(hostname -s) \\\n        --max-wals=${WALS:-3} >log 2>&1";
+                  cd /; exec etcd --name $(hostname -s) \\\n        \
+                  --max-wals=${WALS:-3} >log 2>&1";
     assert_eq!(flags(script).unwrap(), format!("--name {UNKNOWN} --max-wals=3"));
     assert!(flags("command: [/scripts/start.sh]").unwrap_err().contains("does not run etcd"));
 }
@@ -86,8 +87,8 @@ ExecStart=-/usr/bin/etcd \\
 # --debug \\
   --max-wals 7 --initial-cluster-token='50%% ${TOKEN}' $MORE $UNSET
 ";
-const ENVIRONMENT: &str =
-    "# a comment\nTOKEN = a b\nexport MORE=\"--enable-pprof \\\n  --name=x\n --pre-vote\"";
+const ENVIRONMENT: &str = "# a comment\nTOKEN = a b\n\
+    export MORE=\"--enable-pprof \\\n  --name=x\n --pre-vote\"";
 
 #[test]
 fn a_unit_gives_the_command_with_its_environment_files() {
@@ -141,9 +142,8 @@ fn each_setting_is_sorted_into_its_kind_and_no_secret_is_kept() {
         --feature-gates=LeaseCheckpoint=true --listen-peer-urls=http://192.0.2.7:2380";
     let review = read(&[("default", text)]).unwrap().review();
     let names = |rows: &[(String, String)]| Vec::from_iter(rows.iter().map(|row| row.0.clone()));
-    assert!(
-        matches!(&review.refused_flags[..], [a, b] if a.contains("no-such") && b.contains("max-wals"))
-    );
+    let [unknown, invalid] = &review.refused_flags[..] else { panic!("not two refusals") };
+    assert!(unknown.contains("no-such") && invalid.contains("max-wals"));
     assert_eq!(
         (&review.refusal, names(&review.different)),
         (&None, vec!["--feature-gates".into()])
@@ -161,6 +161,14 @@ fn each_setting_is_sorted_into_its_kind_and_no_secret_is_kept() {
 }
 
 #[test]
+fn the_old_flag_for_lease_checkpoints_is_a_difference_too() {
+    let text = "data-dir: d\nexperimental-enable-lease-checkpoint: true";
+    let Review { different, without_effect, .. } = read(&[("c.yml", text)]).unwrap().review();
+    assert!(matches!(&different[..], [(_, text)] if text.contains("leases can expire later")));
+    assert_eq!(without_effect, []);
+}
+
+#[test]
 fn other_files_are_refused_without_quoting_them() {
     let doubling = (1..40).map(|n| format!("{{name: V{n}, value: '$(V{0})$(V{0})'}}, ", n - 1));
     let doubling = format!(
@@ -168,6 +176,7 @@ fn other_files_are_refused_without_quoting_them() {
         String::from_iter(doubling)
     );
     for (text, cause) in [
+        ("\n", "it is empty"),
         ("hunter2 is my password", "it is no pod manifest"),
         ("#!/bin/sh\nA=hunter2 etcd", "flags of a script"),
         ("kind: Secret\ndata: {a: hunter2}", "no pod with a container"),
