@@ -156,6 +156,22 @@ fn an_apply_is_one_batch_without_the_writes_of_controllers() {
 }
 
 #[test]
+fn no_command_is_advised_that_rewinds_the_whole_cluster() {
+    let mut mvcc = Mvcc::new();
+    for (name, second) in [("a", 1), ("b", 1), ("a", 20), ("b", 40)] {
+        let path = format!("configmaps/n/{name}");
+        put_object(&mut mvcc, &path, json!({"data": second}), &[("kubectl", second)]);
+    }
+    for (flags, is_advised) in
+        [("-n n", true), ("--prefix /registry/", false), ("--prefix /", false)]
+    {
+        let options = options(flags);
+        let found = Found::in_snapshot(options.query(), &mvcc, View::loaded(&mvcc)).unwrap();
+        assert_eq!(found.text().contains("--to-revision N"), is_advised, "{flags}");
+    }
+}
+
+#[test]
 fn the_undo_of_a_quick_second_apply_deletes_nothing_of_the_first() {
     let mut mvcc = Mvcc::new();
     put_object(&mut mvcc, "deployments/n/web", json!({"spec": "good"}), &[("kubectl", 1)]);

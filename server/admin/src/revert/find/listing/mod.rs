@@ -43,7 +43,9 @@ impl Found<'_> {
             );
         }
         let mut edited = batches.iter().filter(|it| it.is_by_user()).map(|it| &it.first().key);
-        if edited.next().is_some_and(|first| edited.any(|other| other != first)) {
+        // For all of Kubernetes' keys, this command would rewind the whole cluster.
+        let is_whole_cluster = self.query.scope.contains(&self.query.scope.registry.key(&[]));
+        if !is_whole_cluster && edited.next().is_some_and(|one| edited.any(|other| other != one)) {
             text += &format!(
                 "To undo several changes at once, go back to the revision before the first:\n  {} \
                  --to-revision N\n",
