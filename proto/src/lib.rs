@@ -52,3 +52,8 @@ mod generated {
 pub use generated::{
     authpb, etcdserverpb, health, leasepb, mvccpb, ringboltpb, v3electionpb, v3lockpb,
 };
+
+impl ringboltpb::TopRequest {
+    /// The `depth` with which each key counts for itself.
+    pub const WHOLE_KEYS: u32 = u32::MAX;
+}

@@ -128,6 +128,7 @@ check_top() {
         and ([.members[].role] | sort) == ["follower", "follower", "leader"]'
     kill $!
     top_has "all(.members[]; .version == \"$VERSION\" and .resident_bytes > 0)" >/dev/null || fail "$(cat "$WORK/top.json")"
+    top --keys --json | jq -e 'any(.prefixes[]; .prefix | endswith("/key"))' >/dev/null || fail "top --keys lacks the key"
     top --interval=3s | tee "$WORK/top.txt"
     ! grep -q $'\e' "$WORK/top.txt" || fail "a key has reached the terminal as a control sequence"
     kill $flooder

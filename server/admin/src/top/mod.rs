@@ -17,6 +17,7 @@ use std::time::Duration;
 use ringbolt_connect::flags::ConnectionOptions;
 use ringbolt_connect::quantity;
 use ringbolt_health::{Observer, PATIENCE_DEFAULT, State, text};
+use ringbolt_proto::ringboltpb::TopRequest;
 
 use self::cluster::Cluster;
 use self::report::{Figure, Report};
@@ -37,6 +38,9 @@ pub struct Options {
     #[arg(long, value_name = "N", default_value_t = 2)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(DEPTH_MAX)))]
     depth: u32,
+    /// List single keys instead of prefixes
+    #[arg(long, conflicts_with = "depth")]
+    keys: bool,
     /// The figure by which prefixes and clients are ordered
     #[arg(long, value_enum, default_value = "calls")]
     sort: Figure,
@@ -63,14 +67,15 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// An option is invalid, or no member has told its activity.
 pub fn run(options: Options) -> Result<ExitCode, String> {
-    let Options { interval, depth, sort, count, rows, json, connection } = options;
+    let Options { interval, depth, keys, sort, count, rows, json, connection } = options;
+    let first_depth = if keys { TopRequest::WHOLE_KEYS } else { depth };
     let observer = Observer::new(settings(connection)?, PATIENCE_DEFAULT)?;
     warn_of_flags(observer.settings());
     let runtime = crate::runtime()?;
     let _context = runtime.enter();
-    let mut cluster = Cluster::find(observer, interval, depth)?;
+    let mut cluster = Cluster::find(observer, interval, first_depth)?;
     if count.is_none() && !json && io::stdout().is_terminal() && io::stdin().is_terminal() {
-        return screen::run(&runtime, cluster, sort).map(|()| ExitCode::SUCCESS);
+        return screen::run(&runtime, cluster, depth, sort).map(|()| ExitCode::SUCCESS);
     }
     let mut left = count.unwrap_or(1);
     loop {

@@ -11,6 +11,7 @@ use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Row, Table};
 use ratatui::{DefaultTerminal, Frame};
 use ringbolt_health::{State, text};
+use ringbolt_proto::ringboltpb::TopRequest;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -37,7 +38,12 @@ const ESSENTIAL_HEADERS: [&str; 2] = ["STATE", "FULLNESS"];
 ///
 /// # Errors
 /// The terminal cannot be used.
-pub fn run(runtime: &Runtime, mut cluster: Cluster, sort: Figure) -> Result<(), String> {
+pub fn run(
+    runtime: &Runtime,
+    mut cluster: Cluster,
+    prefix_depth: u32,
+    sort: Figure,
+) -> Result<(), String> {
     let failed = |error: io::Error| format!("cannot use the terminal: {error}; give --count");
     let (depth, (sender, reports)) = (cluster.depth(), watch::channel(None));
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
@@ -51,8 +57,8 @@ pub fn run(runtime: &Runtime, mut cluster: Cluster, sort: Figure) -> Result<(), 
             }
         }
     });
-    let shown =
-        ratatui::try_init().and_then(|mut terminal| show(&mut terminal, reports, &depth, sort));
+    let shown = ratatui::try_init()
+        .and_then(|mut terminal| show(&mut terminal, reports, &depth, prefix_depth, sort));
     ratatui::try_restore().and(shown).map_err(failed)
 }
 
@@ -60,13 +66,14 @@ fn show(
     terminal: &mut DefaultTerminal,
     mut reports: watch::Receiver<Option<Report>>,
     depth: &watch::Sender<u32>,
+    mut prefix_depth: u32,
     mut sort: Figure,
 ) -> io::Result<()> {
     let mut is_outdated = true;
     while let Ok(is_new) = reports.has_changed() {
         if is_new || std::mem::take(&mut is_outdated) {
             terminal.draw(|frame| match &*reports.borrow_and_update() {
-                Some(report) => draw(frame, report, sort, *depth.borrow()),
+                Some(report) => draw(frame, report, sort, prefix_depth),
                 None => frame.render_widget("Counting…", frame.area()),
             })?;
         }
@@ -82,8 +89,14 @@ fn show(
                 let figures = Figure::value_variants();
                 sort = figures[(sort as usize + 1) % figures.len()];
             }
-            KeyCode::Char('+') => depth.send_modify(|depth| *depth = (*depth + 1).min(DEPTH_MAX)),
-            KeyCode::Char('-') => depth.send_modify(|depth| *depth = (*depth - 1).max(1)),
+            KeyCode::Char('k') if *depth.borrow() != TopRequest::WHOLE_KEYS => {
+                depth.send_replace(TopRequest::WHOLE_KEYS);
+            }
+            KeyCode::Char(key @ ('k' | '+' | '-')) => {
+                let step = i32::from(key == '+') - i32::from(key == '-');
+                prefix_depth = prefix_depth.saturating_add_signed(step).clamp(1, DEPTH_MAX);
+                depth.send_replace(prefix_depth);
+            }
             _ => {}
         }
     }
@@ -130,7 +143,7 @@ fn draw(frame: &mut Frame<'_>, report: &Report, sort: Figure, depth: u32) {
     draw_table(frame, upper, report.prefixes(sort, count(upper)), Some(sort));
     draw_table(frame, lower, report.clients(sort, count(lower)), Some(sort));
     frame.render_widget(
-        format!("q quit   s sort by the next column   + - prefix depth ({depth})").dim(),
+        format!("q quit   s sort by the next column   + - prefix depth ({depth})   k keys").dim(),
         keys,
     );
 }

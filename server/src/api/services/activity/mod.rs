@@ -38,7 +38,7 @@ pub(super) struct Activity {
 }
 
 struct Viewer {
-    depth: usize,
+    depth: u32,
     prefixes: Table,
     clients: Table,
 }
@@ -240,10 +240,13 @@ fn user_of<'a>(client: &'a ClientInfo, user: Option<&'a str>) -> &'a str {
 }
 
 /// The first `depth` parts of the key that end with a slash, or the whole key if it has none.
-fn prefix_of(key: &[u8], depth: usize) -> &[u8] {
+fn prefix_of(key: &[u8], depth: u32) -> &[u8] {
     let key = &key[..key.len().min(TOP_NAME_BYTES_MAX)];
+    if depth == TopRequest::WHOLE_KEYS {
+        return key;
+    }
     let ends = (1..key.len()).filter(|at| key[*at] == b'/');
-    ends.take(depth).last().map_or(key, |end| &key[..=end])
+    ends.take(depth as usize).last().map_or(key, |end| &key[..=end])
 }
 
 /// `Activity/Top`
@@ -267,7 +270,7 @@ async fn report(keyspace: &Keyspace, request: TopRequest, call: &mut Call) -> Re
             format!("ringbolt: {TOP_VIEWERS_MAX} viewers are open on this member; close one");
         return Err(Status::new(Code::ResourceExhausted, text));
     }
-    let (depth, prefixes, clients) = (request.depth as usize, Table::default(), Table::default());
+    let (depth, prefixes, clients) = (request.depth, Table::default(), Table::default());
     let slot = activity.viewers.borrow_mut().insert(Viewer { depth, prefixes, clients });
     let _registration = Registration(activity, slot);
     let disk = || (keyspace.counts.disk_writes.get(), keyspace.counts.disk_ns.get());
@@ -349,6 +352,7 @@ mod tests {
         for (key, depth, prefix) in [
             ("/registry/pods/default/web", 2, "/registry/pods/"),
             ("/registry/pods/default/web", 9, "/registry/pods/default/"),
+            ("/registry/pods/default/web", TopRequest::WHOLE_KEYS, "/registry/pods/default/web"),
             ("/registry/pods/", 2, "/registry/pods/"),
             ("service/a/b", 1, "service/"),
             ("/flat", 2, "/flat"),
