@@ -288,32 +288,16 @@ fn the_ports_of_a_killed_server_are_closed_when_it_has_ended() {
     }
 }
 
-/// No cluster can know a founder by a wildcard URL. It may know one that advertises `localhost`,
-/// because `member update` is the usual way to let such a member grow.
+/// Only `member update` can have made a founder with a wildcard URL a member of a cluster.
 #[test]
-fn only_a_founder_with_a_wildcard_url_does_not_wait_for_a_cluster() {
-    const WAITS: &str = "founding a store, unless a cluster objects";
-    for (host, waits) in [("0.0.0.0", false), ("localhost", true), ("192.0.2.1", true)] {
+fn a_founder_with_a_wildcard_url_waits_less_for_a_cluster() {
+    for (host, wait) in [("0.0.0.0", "750ms"), ("[::]", "750ms"), ("192.0.2.1", "2s")] {
         let harness = Harness::new("wildcard");
         let mut server = harness.spawn(&[
             "--listen-peer-urls=http://0.0.0.0:0",
             &format!("--initial-advertise-peer-urls=http://{host}:2399"),
             &format!("--initial-cluster=default=http://{host}:2399"),
         ]);
-        assert!(server.read_while(READY, |it| it.count(READY) + it.count(WAITS) == 0));
-        assert_eq!(server.count(WAITS), usize::from(waits), "{host}");
+        assert_eq!(server.said("founding a store, unless a cluster objects", "wait"), wait);
     }
-}
-
-/// A founder that has got a real URL and peers would still not wait for them with its old flags.
-#[test]
-fn a_grown_founder_with_a_wildcard_url_is_warned() {
-    let harness = Harness::new("wildcard-grown");
-    let mut server = harness.start(&[
-        "--initial-advertise-peer-urls=http://0.0.0.0:2399",
-        "--initial-cluster=default=http://0.0.0.0:2399",
-    ]);
-    server.update(&format!("{:x}", server.members()[0].id), 0);
-    server.add_learner(1);
-    server.await_mention("--initial-advertise-peer-urls is a wildcard address");
 }

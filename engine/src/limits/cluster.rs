@@ -63,6 +63,10 @@ pub const PEER_HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a new sole voter that other hosts can reach waits for a cluster that counts it as a
 /// member. That covers a lost SYN and the longest pause between two dials.
 pub const FOUNDING_WAIT: Duration = Duration::from_secs(2);
+/// The wait of a founder that advertises only wildcard addresses, as a test container does. A
+/// cluster can still know it after `member update`, so this covers the pause between two dials.
+pub const FOUNDING_WAIT_WILDCARD: Duration =
+    PEER_REDIAL_MAX.saturating_add(Duration::from_millis(110));
 /// A peer whose log has another beginning counts as a conflict this long after the last contact.
 pub const CONFLICT_TIME: Duration = Duration::from_secs(10);
 /// Election timeouts that a member whose committed entries the leader lacks waits before it stops.

@@ -4,6 +4,7 @@
 //! waits for a leader, catches up, and commits the fence (if needed) and the member's attributes.
 //! Only then are clients served.
 
+use core::net::SocketAddr;
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
@@ -14,7 +15,6 @@ use ringbolt_io::{Io, TaskHandle};
 
 use super::capacity::space_alarm::SpaceAlarm;
 use super::checkpointer::Checkpointer;
-use super::cluster::wildcard;
 use super::cluster::{Cluster, is_blank, raft_membership, warn_if_even};
 use super::compactor::Compactor;
 use super::disk::monitor::DiskMonitor;
@@ -29,7 +29,8 @@ use super::{Replica, Signals, sleep_while, wait_for_result};
 use crate::auth::TokenTable;
 use crate::error::Error;
 use crate::limits::{
-    FAILOVER_STAGGER, FOUNDING_WAIT, MEMBER_FILE_POLL_INTERVAL, REVISIONS_UNKNOWN_MAX,
+    FAILOVER_STAGGER, FOUNDING_WAIT, FOUNDING_WAIT_WILDCARD, MEMBER_FILE_POLL_INTERVAL,
+    REVISIONS_UNKNOWN_MAX,
 };
 use crate::peer::frame::Refusal;
 use crate::peer::{Dialer, Local, LocalFuture, Network, Transport};
@@ -369,18 +370,18 @@ impl Replica {
 
     /// Pauses before a new or restored sole voter accepts its first write, if other hosts can reach
     /// it. It may really be a member of their cluster whose directory is missing or restored, and
-    /// they get time to say so. A founder that advertises no address does not pause.
+    /// they get time to say so.
     async fn wait_for_other_history(&self) -> Result<(), OpenError> {
         let (cluster, own) = (&self.config.cluster, self.cluster.record.get().claim());
-        let may_be_counted = match own.origin {
-            Origin::Founding => !wildcard::are_all(&self.config.peer_urls),
-            origin => matches!(origin, Origin::Restore(_)),
-        };
-        let is_new = may_be_counted && own.history.is_none();
+        let is_new =
+            matches!(own.origin, Origin::Founding | Origin::Restore(_)) && own.history.is_none();
         // Only the default keyspace waits, because the others start after it.
         if is_new && cluster.is_reachable && cluster.bootstrap != Bootstrap::Follow {
-            tracing::info!(wait = ?FOUNDING_WAIT, "founding a store, unless a cluster objects");
-            self.io.timeout(FOUNDING_WAIT, self.lifecycle.failed()).await;
+            let is_container =
+                own.origin == Origin::Founding && self.config.peer_urls.iter().all(is_wildcard);
+            let wait = if is_container { FOUNDING_WAIT_WILDCARD } else { FOUNDING_WAIT };
+            tracing::info!(?wait, "founding a store, unless a cluster objects");
+            self.io.timeout(wait, self.lifecycle.failed()).await;
         }
         self.wait_for_member_file().await
     }
@@ -397,7 +398,6 @@ impl Replica {
     /// Catches up with the leader and publishes the attributes, however long that takes.
     async fn ready_in_cluster(&self) -> Result<(), OpenError> {
         self.refuse_downgrade()?;
-        wildcard::warn_if_unprotected(&self.config, self.identity.member_id, &self.members());
         let mut has_begun_election = false;
         while self.lifecycle.is_open() {
             if !has_begun_election {
@@ -559,6 +559,12 @@ fn warn_of_kept_patches(config: &ReplicaConfig, state: &State) {
 
 fn failed(failure: Failure) -> OpenError {
     OpenError::Failed(failure.to_string())
+}
+
+/// Whether a peer URL has the address `0.0.0.0` or `[::]`.
+fn is_wildcard(url: impl AsRef<str>) -> bool {
+    let address = url.as_ref().split_once("://").and_then(|(_, it)| it.parse::<SocketAddr>().ok());
+    address.is_some_and(|it| it.ip().is_unspecified())
 }
 
 /// Parses the major and minor number of a version. A missing or invalid part is 0.

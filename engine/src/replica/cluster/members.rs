@@ -15,7 +15,7 @@ use std::rc::Rc;
 use ringbolt_consensus::Membership;
 use ringbolt_io::error_text;
 
-use super::{log_lines, wildcard};
+use super::log_lines;
 use crate::error::{Error, Reason};
 use crate::limits::{BOOTSTRAP_RETRY, MEMBER_FILE_POLL_INTERVAL, PEER_HEALTH_INTERVAL};
 use crate::replica::proposals::{Proposal, Source};
@@ -179,9 +179,6 @@ impl Replica {
         members.tell_log();
         if !self.follows_default() {
             log_lines::membership(self.identity, &before, members);
-        }
-        if members.len() > before.len() {
-            wildcard::warn_if_unprotected(&self.config, self.identity.member_id, members);
         }
         let (own, cluster) = (self.identity.member_id, &self.cluster);
         let membership = raft_membership(members, own);

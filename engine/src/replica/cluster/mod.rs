@@ -10,7 +10,6 @@
 //! | `commit` | when an idle member stores its commit index | `inbox` |
 //! | `jump` | when a restored store's term and revision move ahead | `duties` |
 //! | `hashes` | which member is corrupt | `inbox` |
-//! | `wildcard` | whether a founder has an address that a cluster could know | `open`, `members` |
 //! | `log_lines` | which of etcd's log lines tell a change | `leadership`, `members` |
 //!
 //! | other wiring | job |
@@ -43,7 +42,6 @@ mod members;
 mod mixed;
 mod renewals;
 mod snapshot;
-pub(super) mod wildcard;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
