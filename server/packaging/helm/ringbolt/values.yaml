@@ -27,7 +27,7 @@ tls:
   secretName: ""
 
 storage:
-  # About three times the stored size. To change it later, see docs/manual/helm.md.
+  # About five times the stored size, plus 128Mi. To change it later, see docs/manual/helm.md.
   size: 8Gi
   # Default: the cluster's default class.
   className: ""
