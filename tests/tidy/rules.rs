@@ -25,6 +25,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "ringbolt-client",
             "ringbolt-connect",
             "ringbolt-engine",
+            "ringbolt-health",
             "ringbolt-io",
             "ringbolt-proto",
         ],
