@@ -30,6 +30,8 @@ const SAMPLES_MIN: f64 = 100.0;
 /// If a store's memory exceeds this fraction of its `dbSize`, its values share little, so it is
 /// compared with a plan that stores them whole and not as patches.
 const SHARED_RATIO_MAX: f64 = 0.5;
+/// kubeadm sets 5 s, and the default is ten minutes.
+const PROGRESS_INTERVAL_S_MAX: f64 = 60.0;
 const DAY_S: f64 = 86_400.0;
 
 /// A member that has told its status.
@@ -297,6 +299,16 @@ fn leader_changes(observation: &Observation) -> Option<Finding> {
         and raise election-timeout on all members.";
     let is_frequent = changes > LEADER_CHANGES_MAX + uptime_s / DAY_S;
     Some(Finding::judged(is_frequent, "elections", facts, next))
+}
+
+/// Judges a member that holds a Kubernetes store. `None` if it does not report its interval.
+pub fn progress_interval(observation: &Observation) -> Option<Finding> {
+    let interval_s = observation.metrics.value("ringbolt_watch_progress_interval_seconds")?;
+    let facts = format!("Idle watchers get a progress notification every {interval_s} s.");
+    let next = "kube-apiserver may delay a list for that long. Set \
+        watch-progress-notify-interval: 5s, and restart the member.";
+    let is_long = interval_s > PROGRESS_INTERVAL_S_MAX;
+    Some(Finding::judged(is_long, "watches", facts, next).at(observation.member))
 }
 
 /// The checks that are reported only if they find something.

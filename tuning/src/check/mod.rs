@@ -91,6 +91,9 @@ pub fn run(options: &Options) -> Result<(), Box<dyn Error>> {
         findings.extend(gap.map(|gap| failure(Level::Warning, "metrics", &gap).at(member)));
     }
     let prefixes = survey_prefixes(&observer, &view, &options.survey, &mut findings);
+    if prefixes.iter().flat_map(|it| &it.top).any(|row| row.prefix.starts_with("/registry/")) {
+        findings.extend(observations.iter().filter_map(findings::progress_interval));
+    }
     findings.sort_by_key(|finding| (finding.level, finding.endpoint.is_some(), finding.check));
     let text = render::outcome(&view, &verdict, &findings, prefixes.as_ref(), options.all);
 

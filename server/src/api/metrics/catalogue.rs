@@ -148,6 +148,9 @@ fn server(out: &mut Exposition, metrics: &Metrics, replica: &Replica, status: &S
     let quota = metrics.info.quota_bytes.map_or(-1.0, float);
     let help = "The space quota in bytes; -1 if there is none.";
     gauge(out, "etcd_server_quota_backend_bytes", help, quota);
+    let help = "The interval of the progress notifications to idle watchers.";
+    let interval_s = metrics.info.progress_interval.as_secs_f64();
+    gauge(out, "ringbolt_watch_progress_interval_seconds", help, interval_s);
 }
 
 fn members(out: &mut Exposition, replica: &Replica, status: &Status) {

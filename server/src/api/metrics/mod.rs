@@ -80,6 +80,7 @@ struct KeyspaceInfo {
     fsync: Fsync,
     quota_bytes: Option<u64>,
     gates: Gates,
+    progress_interval: Duration,
     io_engine: &'static str,
 }
 
@@ -182,6 +183,7 @@ impl Metrics {
             fsync: keyspace.fsync,
             quota_bytes: keyspace.quota_bytes,
             gates: config.feature_gates.clone(),
+            progress_interval: config.watch_progress_notify_interval,
             io_engine,
         };
         let stage = || Histogram::exponential(0.000_01, 2.0, 20);

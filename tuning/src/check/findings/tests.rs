@@ -60,6 +60,14 @@ fn each_metric_gives_its_warning() {
 }
 
 #[test]
+fn kubernetes_needs_frequent_progress_notifications() {
+    let level = |metrics| progress_interval(&observe(&member(metrics))).map(|it| it.level);
+    assert_eq!(level("ringbolt_watch_progress_interval_seconds 600"), Some(Level::Warning));
+    assert_eq!(level("ringbolt_watch_progress_interval_seconds 5"), Some(Level::Ok));
+    assert_eq!(level(""), None);
+}
+
+#[test]
 fn a_mode_that_loses_more_than_the_profile_is_a_problem() {
     let with = |name| Advice { profile: Some(Profile::load(name).unwrap()), plan: None };
     let volatile = || [member(r#"ringbolt_keyspace_info{fsync="memory"} 1"#)];
