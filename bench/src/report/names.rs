@@ -16,6 +16,11 @@ pub struct Names {
     legend: Vec<String>,
 }
 
+/// Returns the name of a server without its settings, such as "earlier Ringbolt".
+pub fn build(server: &str) -> &str {
+    server.split(SEPARATOR).next().unwrap_or(server)
+}
+
 impl Names {
     /// Leaves out the settings that all servers share.
     pub fn new(runs: &[Run]) -> Names {
@@ -29,7 +34,7 @@ impl Names {
         let mut names =
             Names { all: Vec::new(), shared: shared.join(SEPARATOR), legend: Vec::new() };
         for (index, server) in servers.iter().enumerate() {
-            let mut short = server.split(SEPARATOR).next().unwrap_or_default().to_owned();
+            let mut short = build(server).to_owned();
             let own: Vec<&str> = settings(server).filter(|it| !shared.contains(it)).collect();
             if !own.is_empty() {
                 short += &format!(" ({})", own.join(SEPARATOR));
@@ -51,7 +56,7 @@ impl Names {
 
     /// Returns the short name of a server without any settings, such as "etcd".
     pub fn product(&self, server: &str) -> String {
-        let (product, short) = (server.split(SEPARATOR).next().unwrap_or(server), self.of(server));
+        let (product, short) = (build(server), self.of(server));
         if short.starts_with(product) { product.to_owned() } else { short }
     }
 

@@ -100,6 +100,19 @@ impl Workload {
         }
     }
 
+    /// Returns the rate that the first operation cannot exceed, if a flag sets one. A put can cause
+    /// many events, so the rate of a watch workload is no such bound.
+    pub fn offered_rate(&self) -> Option<u32> {
+        match self {
+            Workload::Put(flags) => flags.rate(),
+            Workload::Range(flags) => flags.rate(),
+            Workload::TxnPut(flags) => flags.rate(),
+            Workload::TxnMixed(flags) => flags.rate(),
+            Workload::LeaseKeepalive(flags) => flags.rate(),
+            _ => None,
+        }
+    }
+
     /// Like [`Workload::run`], on a server that the user runs. It does not fill that server.
     pub fn run_guarded(&self, target: &Target) -> Run {
         let mut target = target.clone();

@@ -88,6 +88,11 @@ impl From<PutAmount> for Amount {
 }
 
 impl<P: Args, A: Args + Copy + Into<Amount>> Flags<P, A> {
+    /// Returns the set rate, unless a sweep only begins with it.
+    pub fn rate(&self) -> Option<u32> {
+        self.load.pacing(self.amount.into()).rate.filter(|_| self.load.sweep_p99().is_none())
+    }
+
     /// Returns the expected time of a run.
     pub fn estimate(&self) -> Estimate {
         let Pacing { rate, total, duration, .. } = self.load.pacing(self.amount.into());

@@ -11,6 +11,7 @@ use super::meter::{self, Meter};
 use super::options::{Arguments, Options};
 use super::plan::{Configuration, Plan};
 use super::running::{self, Running};
+use super::strict::GATE_WORKLOAD;
 use crate::driver::{Estimate, catch_interrupts, interrupted};
 use crate::limits::{DEFAULT_COMPARISON_TIME_MAX, GATE_ROUNDS_MIN, PROBE_INTERVAL_MIN};
 use crate::probe;
@@ -31,9 +32,6 @@ const DEFAULT_WORKLOAD: &str =
 /// The default workload if a server is already running, and so may have other clients. A run writes
 /// under 1 MB.
 const LIGHT_WORKLOAD: &str = "put --rate 500 --duration 5s --key-space-size 1000 --val-size 256";
-/// The default workload of a gate. Most of the noise is between runs, so many short runs decide
-/// sooner than a few long ones. Each still has the 1000 requests that a p99 needs.
-const GATE_WORKLOAD: &str = "put --rate 2000 --duration 500ms --key-space-size 1000 --val-size 256";
 /// The exit code of a gate whose result is too noisy to judge. `diff` uses 3 for something else.
 const EXIT_UNDECIDED: u8 = 4;
 /// The usual time to start and to remove a cluster.
@@ -56,13 +54,17 @@ pub fn run(arguments: &Arguments) -> io::Result<ExitCode> {
     catch_interrupts()?;
     let plan = &Plan::new(options)?;
     let gate = options.strict.rule();
-    if gate.is_some_and(|it| !it.has_limit())
-        && plan.configurations.len() + options.running.len() < 2
-    {
-        return Err(io::Error::other(
-            "--strict has nothing to judge with one server; add a baseline with --earlier PATH, \
-             --etcd PATH or --server NAME=ENDPOINTS, or a limit such as --max-p99 5ms",
-        ));
+    let unjudged = match &options.running[..] {
+        [] => plan.without_baseline().map(Configuration::label),
+        [only] if plan.configurations.is_empty() => Some(only.name.clone()),
+        _ => None,
+    };
+    if let Some(server) = unjudged.filter(|_| gate.is_some_and(|it| !it.has_limit())) {
+        return Err(io::Error::other(format!(
+            "--strict has nothing to judge {server:?} by, because no other server has its \
+             configuration; add a baseline with --earlier PATH or --server NAME=ENDPOINTS, or a \
+             limit such as --max-p99 5ms"
+        )));
     }
     let default = match gate {
         Some(_) => GATE_WORKLOAD,

@@ -143,6 +143,7 @@ impl Arguments {
             return Err("--peer-delay needs --members 3: a single member has no peers".to_owned());
         }
         self.validate_running()?;
+        self.options.strict.validate(self.options.workload.as_ref())?;
         common.validate(members.iter().map(|it| it.count()).max().unwrap_or(1))?;
         check_server_flags(Product::Kine, kine_flag)
     }

@@ -35,8 +35,8 @@ pub struct Plan {
     programs: Vec<(Product, PathBuf)>,
     /// The program that `--earlier` names.
     earlier: Option<PathBuf>,
-    /// True for a gate with `--earlier`. It asks about the change of Ringbolt, whatever else runs.
-    is_earlier_judge: bool,
+    /// True for a gate, which compares only different servers of the same configuration.
+    is_gate: bool,
     /// Every combination that exists. There is at least one, unless a server is running.
     pub configurations: Vec<Configuration>,
     /// What was left out, and how the servers differ from their defaults.
@@ -67,9 +67,8 @@ impl Plan {
         }
         let earlier = options.earlier.as_deref().map(locate).transpose();
         let earlier = earlier.map_err(|error| io::Error::other(format!("--earlier {error}")))?;
-        let is_earlier_judge = earlier.is_some() && options.is_strict();
-        let mut plan =
-            Plan { programs, earlier, is_earlier_judge, configurations: Vec::new(), warnings };
+        let is_gate = options.is_strict();
+        let mut plan = Plan { programs, earlier, is_gate, configurations: Vec::new(), warnings };
         plan.combine(options);
         if plan.configurations.is_empty() && options.running.is_empty() {
             let reasons = plan.warnings.join("; ");
@@ -149,12 +148,18 @@ impl Plan {
         distinct(self.configurations.iter().map(|it| it.product))
     }
 
-    /// Returns the configuration that another is compared with, or `None` if it is a baseline.
+    /// Returns the configuration that another is compared with, or `None` if there is none.
     pub fn baseline(&self, of: Configuration) -> Option<Configuration> {
         let all = &self.configurations;
-        if self.is_earlier_judge {
-            let earlier = Configuration { is_earlier: true, ..of };
-            return (earlier != of && all.contains(&earlier)).then_some(earlier);
+        if self.is_gate {
+            // With --earlier, a gate asks about the change of Ringbolt, whatever else runs.
+            let rivals = match all.iter().any(|it| it.is_earlier) {
+                true => vec![Configuration { is_earlier: true, ..of }],
+                false => [Product::Etcd, Product::Kine]
+                    .map(|product| Configuration { product, ..of })
+                    .into(),
+            };
+            return rivals.into_iter().find(|it| all.contains(it)).filter(|it| *it != of);
         }
         let modes: &[Fsync] = match of.fsync {
             Fsync::Memory => &[Fsync::Unsafe, Fsync::Safe],
@@ -176,6 +181,18 @@ impl Plan {
         let has_others = self.products().len() > 1 || all.iter().any(|it| it.is_earlier);
         let baseline = baseline.filter(|_| has_others).unwrap_or(all[0]);
         (baseline != of).then_some(baseline)
+    }
+
+    /// Returns a configuration that a gate should judge, but that has no baseline.
+    pub fn without_baseline(&self) -> Option<Configuration> {
+        let is_alone = self.products().len() == 1;
+        let is_on_trial =
+            |it: &Configuration| !it.is_earlier && (is_alone || it.product == Product::Ringbolt);
+        self.configurations
+            .iter()
+            .copied()
+            .filter(is_on_trial)
+            .find(|it| self.baseline(*it).is_none())
     }
 }
 

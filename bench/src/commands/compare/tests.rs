@@ -64,6 +64,38 @@ fn a_gate_judges_ringbolt_against_the_earlier_one_and_no_other_server() {
 }
 
 #[test]
+fn a_gate_compares_only_different_servers_of_the_same_configuration() {
+    let gate = |rest: &str| format!("--strict {ALL} {rest}");
+    let unjudged = |rest| plan(&gate(rest)).without_baseline().map(Configuration::label);
+    for several in ["--fsync safe,memory", "--transport tcp,unix", "--members 1,3"] {
+        let pairs = pairs(&gate(&format!("--servers ringbolt {several}")));
+        assert!(pairs.len() == 2 && pairs.iter().all(|it| it.ends_with("/ none")), "{pairs:?}");
+    }
+    let kine = pairs(&gate("--servers ringbolt,kine"));
+    assert_eq!(kine[0], "Ringbolt, 1 member, safe / kine, 1 member, safe");
+    assert_eq!(unjudged("--fsync safe,memory").as_deref(), Some("Ringbolt, 1 member, memory"));
+    assert!(unjudged("--servers etcd --members 1,3").is_some());
+    assert_eq!(["--members 1,3", "--earlier sh --fsync safe,memory"].map(unjudged), [None, None]);
+}
+
+#[test]
+fn a_limit_needs_a_unit_and_must_be_within_reach() {
+    for (line, advice) in [
+        ("--max-p99 5", "give a unit"),
+        ("--max-p50 0.5", "give a unit"),
+        ("--min-rate 5000", "only 2000 requests a second; append"),
+        ("--min-rate 5000", ": put --rate 6250 --duration 500ms"),
+        ("--min-rate 101 range k --rate 100", "raise --rate to 127"),
+    ] {
+        let message = try_parse(line).err().expect("refused").to_string();
+        assert!(message.contains(advice), "{line}: {message}");
+    }
+    for workload in ["put --rate 5000", "put", "put --rate 9 --sweep", "watch --rate 9"] {
+        assert!(try_parse(&format!("--min-rate 5000 {workload}")).is_ok(), "{workload}");
+    }
+}
+
+#[test]
 fn each_transport_has_its_own_baseline_unless_there_is_one_product() {
     let short = |line| pairs(line).join("; ").replace(" 1 member, safe,", "");
     assert_eq!(

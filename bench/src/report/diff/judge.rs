@@ -106,15 +106,20 @@ pub fn changes(pair: [&Series; 2], threshold: f64) -> Vec<Change> {
 /// each round, so a drift of the machine does not widen it.
 pub fn interleaved(pair: [&Series; 2], measure: &Measure, threshold: f64) -> Change {
     let sides = pair.map(|series| Side::new(series, measure));
-    let [first, second] = &sides;
-    let ratio = |(round, value): (&usize, &f64)| {
-        Some(value / first.values[first.rounds.iter().position(|other| other == round)?])
-    };
-    let ratios: Vec<f64> = second.rounds.iter().zip(&second.values).filter_map(ratio).collect();
+    let ratios = ratios(pair, measure);
     let interval = separate_interval(measure, &sides, true).map(|separate| {
         Noise::trimmed_interval(&ratios).map_or(separate, |ends| (ends, "pairs".to_owned()))
     });
     judge(measure, &sides, interval, threshold)
+}
+
+/// Returns second ÷ first for each round in which both servers have the measure.
+pub fn ratios(pair: [&Series; 2], measure: &Measure) -> Vec<f64> {
+    let [first, second] = pair.map(|series| Side::new(series, measure));
+    let ratio = |(round, value): (&usize, &f64)| {
+        Some(value / first.values[first.rounds.iter().position(|other| other == round)?])
+    };
+    second.rounds.iter().zip(&second.values).filter_map(ratio).collect()
 }
 
 /// Returns a measure's value in each run, if there are enough samples to judge it.

@@ -9,9 +9,9 @@ mod tests;
 use serde::{Deserialize, Serialize};
 
 use super::diff::judge::{self, Verdict};
-use super::document::{Document, Run};
+use super::document::{Document, PERCENTILES, Run};
 use super::model::Better;
-use super::names::Names;
+use super::names::{Names, build};
 use super::noise::Noise;
 use super::rounds::{self, Measure, Outcome, RATE, Row, Series, Spread, distinct};
 use super::tables::{self, Table};
@@ -21,6 +21,13 @@ use crate::limits::{GATE_FAILING_ROUNDS_MIN, GATE_ROUNDS_DEFAULT, GATE_ROUNDS_MI
 /// A pass must rule out a loss of this many times the threshold. To rule out the threshold itself,
 /// the p99 of an unchanged server would need hundreds of rounds.
 const RULED_OUT_THRESHOLDS: f64 = 5.0;
+/// An excess recurs if this many rounds break a limit. A single stall can span two rounds.
+const RECURRING_ROUNDS_MIN: usize = 3;
+/// A round is a stall if it is this many times worse than the threshold allows.
+const STALL_FACTOR: f64 = 5.0;
+/// A server's stalls, less twice those of its baseline, put off a pass from the first number on and
+/// fail from the second. If the machine stalls both alike, the chance to ever fail is below 1 %.
+const EXCESS_STALLS: (usize, usize) = (2, 10);
 /// The number of checks that the verdict spells out. The table has all.
 const NAMED_CHECKS_MAX: usize = 2;
 const FAILED_RUNS: &str = "failed runs";
@@ -112,7 +119,6 @@ impl Gate {
         let mut checks: Vec<Check> = all.iter().filter_map(failed_runs).collect();
         // The figures of a comparison with a failed run mean little, and it fails in any case.
         let is_intact = checks.is_empty();
-        let has_baselines = all.iter().any(|series| series.baseline().is_some());
         for series in all.iter().filter(|_| is_intact) {
             let baseline = all.iter().find(|other| Some(other.server) == series.baseline());
             if let Some(baseline) = baseline {
@@ -120,8 +126,7 @@ impl Gate {
                 let check = |row: &&Row| regression(rule, [baseline, series], &row.measure, &names);
                 checks.extend(rows.iter().map(check));
             }
-            // A change that brings a server within its limits must not fail for the old one.
-            if baseline.is_some() || !has_baselines {
+            if is_limited(series, &all) {
                 checks.extend(rule.limits().flat_map(|it| limits(document, series, it)));
             }
         }
@@ -200,6 +205,15 @@ impl Check {
     }
 }
 
+/// Returns true if the limits apply to a server. They apply to every configuration of a build that
+/// is on trial, but a change that brings a server within them must not fail for the old one.
+fn is_limited(series: &Series, all: &[Series]) -> bool {
+    let on_trial: Vec<&Series> = all.iter().filter(|it| it.baseline().is_some()).collect();
+    on_trial.is_empty()
+        || on_trial.iter().any(|it| build(it.server) == build(series.server))
+            && on_trial.iter().all(|it| it.baseline() != Some(series.server))
+}
+
 /// Returns the measures that can be a regression: the p99 and the p50 under a set load, the rate of
 /// a closed loop, the result of a search, or the p99 during each job of `tail`.
 fn judged_rows<'a>(document: &'a Document, all: &[Series]) -> Vec<&'a Row> {
@@ -232,12 +246,13 @@ fn failed_runs(series: &Series) -> Option<Check> {
 }
 
 /// Fails by the rule of `diff`. It passes if the estimate is within the threshold, and the interval
-/// is narrow enough to rule out a much larger loss.
+/// is narrow enough to rule out a much larger loss. The interval leaves out the worst rounds, so
+/// stalls are counted separately.
 fn regression(rule: Rule, pair: [&Series; 2], measure: &Measure, names: &Names) -> Check {
     let threshold = rule.threshold_percent / 100.0;
     let change = judge::interleaved(pair, measure, threshold);
     let is_rise_bad = measure.better == Better::Lower;
-    let (found, is_clear) = match (change.interval, change.verdict) {
+    let (mut found, is_clear) = match (change.interval, change.verdict) {
         (Some((low, high)), _) => {
             let (estimate, worst) =
                 ((low * high).sqrt(), if is_rise_bad { high } else { 1.0 / low });
@@ -252,6 +267,16 @@ fn regression(rule: Rule, pair: [&Series; 2], measure: &Measure, names: &Names) 
             (format!("{b} instead of {a}"), true)
         }
     };
+    let stalls = |pair| {
+        let ratios = judge::ratios(pair, measure).into_iter();
+        ratios.filter(|ratio| *ratio > STALL_FACTOR * (1.0 + threshold)).count()
+    };
+    let (rises, falls) = (stalls(pair), stalls([pair[1], pair[0]]));
+    let (own, other) = if is_rise_bad { (rises, falls) } else { (falls, rises) };
+    let excess = own.saturating_sub(2 * other);
+    if excess >= EXCESS_STALLS.0 && change.verdict != Verdict::Regression {
+        found += &format!(" with stalls in {own} rounds against {other}");
+    }
     let (sign, baseline) = (if is_rise_bad { '+' } else { '-' }, names.of(pair[0].server));
     Check {
         server: pair[1].server.to_owned(),
@@ -261,7 +286,8 @@ fn regression(rule: Rule, pair: [&Series; 2], measure: &Measure, names: &Names) 
         allowed: format!("{sign}{} % against {baseline}", rule.threshold_percent),
         result: match change.verdict {
             Verdict::Regression => Decision::Failed,
-            _ if is_clear => Decision::Passed,
+            _ if excess >= EXCESS_STALLS.1 => Decision::Failed,
+            _ if is_clear && excess < EXCESS_STALLS.0 => Decision::Passed,
             _ => Decision::Undecided,
         },
     }
@@ -298,14 +324,34 @@ fn limits(document: &Document, series: &Series, (name, limit): (&str, f64)) -> V
         };
         let Some(spread) = Spread::of(values.clone()) else { return unmeasured() };
         let breaks = |value: f64| if is_floor { value < limit } else { value > limit };
-        let is_certain = values.iter().copied().all(breaks)
+        let broken = values.iter().filter(|value| breaks(**value)).count();
+        let worse = if is_floor { f64::min } else { f64::max };
+        // Without the single requests, only the worst round bounds all of them together.
+        let overall = overall(series, measure).unwrap_or(worse(spread.lowest, spread.highest));
+        let is_certain = broken == values.len()
+            || broken >= RECURRING_ROUNDS_MIN && breaks(overall)
             || Noise::trimmed_interval(&values).is_some_and(|it| breaks(it.0) && breaks(it.1));
-        let result = match breaks(spread.median) {
+        let value = worse(spread.median, overall);
+        let result = match breaks(value) {
             false => Decision::Passed,
             true if is_certain => Decision::Failed,
             true => Decision::Undecided,
         };
-        (text::quantity(spread.median, unit), result)
+        let mut found = text::quantity(value, unit);
+        if (1..values.len()).contains(&broken) {
+            found += &format!(" (beyond the limit in {broken} of {} rounds)", values.len());
+        }
+        (found, result)
     };
     measures.into_iter().map(|measure| check(measure.label(), decide(measure))).collect()
+}
+
+/// Returns a percentile or the rate of an operation over the requests of all rounds together.
+fn overall(series: &Series, measure: &Measure) -> Option<f64> {
+    let merged = series.histogram(measure.operation.as_deref()?)?;
+    let seconds: f64 = series.best_available().iter().map(|run| run.seconds).sum();
+    Some(match PERCENTILES.iter().find(|(name, _)| *name == measure.name) {
+        Some((_, quantile)) => merged.value_at_quantile(*quantile) as f64,
+        None => merged.len() as f64 / seconds,
+    })
 }

@@ -96,16 +96,64 @@ fn a_closed_loop_is_judged_by_its_rate_and_heavy_jobs_by_each_p99() {
 }
 
 #[test]
-fn a_limit_holds_for_the_median_of_every_server_but_the_baseline() {
+fn a_limit_holds_for_every_server_but_the_baseline() {
     let rule = Rule { max_p99_us: Some(1000.0), ..RULE };
     let of = |new_us: [u64; 3]| decision(rule, rounds(&new_us.map(|us| us * 9), &new_us));
-    assert_eq!(of([900, 900, 9000]), Passed);
+    assert_eq!(of([900, 900, 900]), Passed);
+    assert_eq!(of([900, 900, 9000]), Undecided);
     assert_eq!(of([900, 1100, 1200]), Undecided);
     assert_eq!(of([1100, 1200, 9000]), Failed);
     let alone = |rule| decision(rule, vec![Run { baseline: None, ..paced("new", 0, 2000) }]);
     assert_eq!(alone(rule), Failed);
     assert_eq!(alone(Rule { max_p50_us: Some(1000.0), min_rate: Some(100.0), ..RULE }), Passed);
     assert_eq!(alone(Rule { min_rate: Some(101.0), ..RULE }), Failed);
+}
+
+#[test]
+fn a_limit_holds_for_all_requests_together() {
+    let alone = |stalls, count, stall: fn(usize) -> Run| -> Vec<Run> {
+        let of = |round| if round < stalls { stall(round) } else { run("new", round, 100, 900) };
+        (0..count).map(|round| Run { baseline: None, ..of(round) }).collect()
+    };
+    let late = |stalls, count| alone(stalls, count, |round| run("new", round, 100, 2000));
+    let rule = Rule { max_p99_us: Some(1000.0), ..RULE };
+    let results = [late(1, 16), late(2, 16), late(3, 16), late(1, 60)].map(|it| decision(rule, it));
+    assert_eq!(results, [Undecided, Undecided, Failed, Passed]);
+    let text = judged(rule, late(3, 16)).verdict;
+    assert!(text.contains("is 1.90 ms (beyond the limit in 3 of 16 rounds)"), "{text}");
+    // Three rounds at 20 a second and 13 at 100 are 85 a second.
+    let slow = || alone(3, 16, |round| run("new", round, 20, 900));
+    let at_least = |rate| decision(Rule { min_rate: Some(rate), ..RULE }, slow());
+    assert_eq!([85.0, 86.0].map(at_least), [Passed, Failed]);
+}
+
+#[test]
+fn limits_apply_to_every_configuration_of_a_build_on_trial() {
+    let limited = |servers: &[(&str, Option<&str>)]| -> Vec<String> {
+        let of = |(server, baseline): &(&str, Option<&str>)| Run {
+            baseline: baseline.map(str::to_owned),
+            ..paced(server, 0, 900)
+        };
+        let rule = Rule { max_p50_us: Some(1000.0), ..RULE };
+        let checks = judged(rule, servers.iter().map(of).collect()).gate.expect("a gate").checks;
+        checks.into_iter().filter(|it| it.baseline.is_none()).map(|it| it.server).collect()
+    };
+    let (etcd, safe, memory) = ("etcd, safe", "Ringbolt, safe", "Ringbolt, memory");
+    assert_eq!(limited(&[(safe, None), (memory, None)]), [safe, memory]);
+    assert_eq!(limited(&[(etcd, None), (safe, Some(etcd)), (memory, None)]), [safe, memory]);
+    assert_eq!(limited(&[(etcd, None), ("Ringbolt", None), (safe, Some("Ringbolt"))]), [safe]);
+}
+
+#[test]
+fn stalls_that_recur_on_one_server_only_are_a_regression() {
+    let of = |old: usize, new: usize| {
+        let [mut old_us, mut new_us] = [[1000; 60]; 2];
+        old_us[..old].fill(100_000);
+        new_us[60 - new..].fill(100_000);
+        decision(RULE, rounds(&old_us, &new_us))
+    };
+    assert_eq!([of(0, 1), of(0, 2), of(0, 9), of(0, 10)], [Passed, Undecided, Undecided, Failed]);
+    assert_eq!([of(10, 0), of(10, 10), of(5, 10)], [Passed; 3]);
 }
 
 #[test]
