@@ -431,7 +431,8 @@ impl Subscriber for TracingSubscriber {
         event.record(&mut visitor);
         if metadata.target() == MEMBER_NAMES_TARGET {
             if let [(_, Value::String(id)), (_, Value::String(name))] = &visitor.fields[..] {
-                names::name_member(id.clone(), name);
+                // A member that has not started yet is named by its peer URLs.
+                names::name_member(id.clone(), &secret::hide_in_urls(name));
             }
             return;
         }
