@@ -36,6 +36,9 @@ pub struct HttpDrain {
     is_stopping: Cell<bool>,
     /// Each pending response holds a clone.
     pending: Rc<()>,
+    /// Each open stream holds a clone. A stream need never end, so it counts as pending only once
+    /// the shutdown has told it to.
+    streams: Rc<()>,
     /// The tasks that wait in `stopping`. HTTP/2 can have several on one connection.
     waiters: RefCell<Slab<Waker>>,
 }
@@ -54,6 +57,12 @@ impl HttpDrain {
     #[must_use]
     pub fn hold(&self) -> Rc<()> {
         self.pending.clone()
+    }
+
+    /// As [`HttpDrain::hold`], for a stream.
+    #[must_use]
+    pub fn hold_stream(&self) -> Rc<()> {
+        self.streams.clone()
     }
 
     /// Whether the shutdown has begun, so that the connection should close after its response.
@@ -76,6 +85,7 @@ impl HttpDrain {
 
     pub(crate) fn has_pending_responses(&self) -> bool {
         Rc::strong_count(&self.pending) > 1
+            || (self.is_stopping() && Rc::strong_count(&self.streams) > 1)
     }
 }
 
@@ -250,5 +260,22 @@ impl Drop for HttpResponder {
             self.connection.http.borrow_mut().reset(self.call.id, internal);
             self.connection.output.notify();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A connection above the limit is closed as soon as no response is pending on it.
+    #[test]
+    fn a_stream_is_pending_only_during_a_shutdown() {
+        let drain = HttpDrain::default();
+        let stream = drain.hold_stream();
+        assert!(!drain.has_pending_responses());
+        drain.stop();
+        assert!(drain.has_pending_responses());
+        drop(stream);
+        assert!(!drain.has_pending_responses());
     }
 }

@@ -96,7 +96,10 @@ pub async fn serve(
         Ok(route) => route,
         Err(status) => return output.respond(reply::error_response(&status, fields)).await,
     };
-    let _delays_shutdown = client.drain.hold();
+    let _delays_shutdown = match route.method().mode {
+        Mode::Unary => client.drain.hold(),
+        Mode::ServerStream | Mode::Bidi => client.drain.hold_stream(),
+    };
     let mut requests = Requests::new(io, client, route, input);
     let mut reply = Reply::new(io, client, route, fields, output);
     let outcome = call(io, client, request, route, &mut requests, &mut reply).await;

@@ -30,7 +30,7 @@ pub(super) async fn serve<H: Handler>(
     }
     let queue = Queue::default();
     // The close frame follows the response, and a shutdown must wait for it too.
-    let _delays_shutdown = client.drain.hold();
+    let _delays_shutdown = client.drain.hold_stream();
     let call = async {
         let mut input = Messages { reader, queue: &queue, decoder: Decoder::default() };
         let mut output = Frames { queue: &queue, is_mid_message: false };
