@@ -272,6 +272,7 @@ impl Network {
                 continue;
             }
             let run_before = self.peers.borrow().get(&peer).map(|peer| peer.run);
+            let began = self.io.now();
             match self.connect(peer, false).await {
                 Ok((connection, hello, url)) => {
                     // Drop the response if another process of the peer has linked meanwhile: a dead
@@ -291,6 +292,9 @@ impl Network {
                         pause = PEER_REDIAL_MIN;
                     }
                 }
+                // A dial that has hung was pause enough. A peer that comes back without its data
+                // waits only for `PEER_REDIAL_MAX`.
+                Err(_) if self.io.now().since(began) >= PEER_CONNECT_TIMEOUT => continue,
                 Err(_) => {}
             }
             self.io.sleep(pause).await;

@@ -11,7 +11,7 @@ use ringbolt_engine::peer::{Dialer, LocalFuture, Transport};
 use ringbolt_io::local::until_cancelled;
 use ringbolt_io::{Address, Io, Stream};
 
-use super::limits::CONNECT_ATTEMPT_DELAY;
+use super::limits::{CONNECT_ATTEMPT_DELAY, CONNECT_REPEAT_INTERVAL};
 use super::resolver::Resolver;
 use crate::config::url::{BindAddress, Url};
 use crate::net::handshake::Handshakes;
@@ -32,7 +32,8 @@ impl SocketDialer {
     /// Connects to `url`. If its host name resolves to a new address meanwhile, the attempt starts
     /// over, because the old address may never answer.
     async fn connect(&self, url: &Url) -> io::Result<Stream> {
-        let attempt = async || connect_any(&self.io, &self.addresses(url).await?).await;
+        let connect = async |address: &Address| self.io.connect(address).await;
+        let attempt = async || connect_any(&self.io, &self.addresses(url).await?, connect).await;
         if let BindAddress::Tcp(host, _) = url.bind_address()
             && let Some(outcome) =
                 until_cancelled(self.resolver.moved(&self.io, &host), attempt()).await
@@ -92,20 +93,38 @@ fn invalid(cause: String) -> io::Error {
 }
 
 /// Connects to the first address that accepts. One that stays silent delays the next only briefly.
-async fn connect_any(io: &Io, addresses: &[Address]) -> io::Result<Stream> {
+///
+/// While all are silent, it also connects anew. The kernel repeats a lost SYN only after a second,
+/// and a member that has come back without its data does not wait that long for its peers.
+async fn connect_any(
+    io: &Io,
+    addresses: &[Address],
+    connect: impl AsyncFn(&Address) -> io::Result<Stream>,
+) -> io::Result<Stream> {
     let Some((last, others)) = addresses.split_last() else {
         return Err(io::Error::other("the host has no address"));
     };
     let mut attempts: Vec<LocalFuture<'_, io::Result<Stream>>> = Vec::new();
     for address in others {
-        attempts.push(Box::pin(io.connect(address)));
+        attempts.push(Box::pin(connect(address)));
         let outcome = io.timeout(CONNECT_ATTEMPT_DELAY, first_success(&mut attempts)).await;
         if let Some(Ok(stream)) = outcome {
             return Ok(stream);
         }
     }
-    attempts.push(Box::pin(io.connect(last)));
-    first_success(&mut attempts).await
+    attempts.push(Box::pin(connect(last)));
+    loop {
+        if let Some(outcome) =
+            io.timeout(CONNECT_REPEAT_INTERVAL, first_success(&mut attempts)).await
+        {
+            return outcome;
+        }
+        // The oldest attempts stay, because a distant peer may need longer than the interval.
+        attempts.truncate(addresses.len());
+        for address in addresses {
+            attempts.push(Box::pin(connect(address)));
+        }
+    }
 }
 
 /// Waits until an attempt succeeds or all have failed, and removes those that have ended.
@@ -162,9 +181,30 @@ mod tests {
 
             let closed = Address::Abstract(format!("ringbolt-closed-{bound}").into_bytes());
             let both = [closed, listener.address().clone()];
-            assert!(connect_any(&io, &both).await.is_ok());
-            let refused = connect_any(&io, &both[..1]).await.err().map(|error| error.kind());
+            let connect = async |address: &Address| io.connect(address).await;
+            assert!(connect_any(&io, &both, connect).await.is_ok());
+            let refused =
+                connect_any(&io, &both[..1], connect).await.err().map(|error| error.kind());
             assert_eq!(refused, Some(ErrorKind::ConnectionRefused));
+        });
+    }
+
+    #[test]
+    fn an_attempt_that_stays_silent_is_repeated() {
+        run(|io| async move {
+            let any = Address::Tcp(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+            let listener = io.listen(&any, &ListenOptions::default()).expect("a free port");
+            let is_lost = std::cell::Cell::new(true);
+            let connect = async |address: &Address| match is_lost.replace(false) {
+                true => std::future::pending().await,
+                false => io.connect(address).await,
+            };
+            let addresses = [listener.address().clone()];
+            let connected = connect_any(&io, &addresses, connect);
+            assert!(matches!(
+                io.timeout(CONNECT_REPEAT_INTERVAL * 20, connected).await,
+                Some(Ok(_))
+            ));
         });
     }
 

@@ -18,6 +18,9 @@ pub const NAMES_MAX: usize = 1024;
 pub const ADDRESSES_MAX: usize = 8;
 /// How long a pending connect runs alone before the next address is tried too (RFC 8305 §5).
 pub const CONNECT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
+/// How often a connect that gets no answer is begun anew. It is below the longest pause between two
+/// dials, which a new single member waits for.
+pub const CONNECT_REPEAT_INTERVAL: Duration = Duration::from_millis(500);
 /// Connections to the peer port whose protocol is not known yet. One more closes the oldest.
 pub const UNIDENTIFIED_MAX: usize = 64;
 /// How long a connection to the peer port may take to send its first line.
