@@ -97,6 +97,10 @@ impl Baseline {
                 break;
             }
         }
+        // Deletes pass under this alarm, but the next test could not write.
+        if replica.state().alarms.no_space() {
+            return Err(Error::Refuse(Reason::NoSpace));
+        }
         Ok(Reset { revision: replica.state().mvcc.revision().0, ..reset })
     }
 

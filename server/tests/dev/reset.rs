@@ -233,6 +233,9 @@ fn a_full_store_says_how_to_reset_it() {
     dev.call::<AlarmResponse>(Name::Alarm, &alarm(AlarmAction::Deactivate, member));
     dev.reset(&dir);
     assert_eq!(dev.contents(), SEEDED);
+    // This reset has nothing to put, and must not leave the next test a store that refuses writes.
+    dev.call::<AlarmResponse>(Name::Alarm, &alarm(AlarmAction::Activate, member));
+    assert!(!run(&dir, &["reset", &dev.endpoint]).status.success());
 }
 
 /// The snapshot's users protect its data, and a reset needs no password.
