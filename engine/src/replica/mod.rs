@@ -260,6 +260,8 @@ pub struct Status {
     pub disk_stall: Duration,
     /// Whether the disk lacks space for the spare WAL segments or the next checkpoint.
     pub is_disk_full: bool,
+    /// Whether too many voters have a hung or full disk, so that writes fail through any member.
+    pub lacks_disks: bool,
     /// Whether the data or WAL directory was deleted or moved. The member then refuses all that
     /// needs the log with `DirectoryGone`, and its state stays readable.
     pub is_directory_gone: bool,
@@ -562,6 +564,7 @@ impl Replica {
             is_disk_full: disk.health().room >= Room::Short
                 && core.wal.as_ref().and_then(Wal::fault).is_none()
                 && !self.lifecycle.is_gone(),
+            lacks_disks: !view.is_alone && self.cluster.health.lacks_disks(),
             is_directory_gone: self.lifecycle.is_gone(),
             has_local_logins: self.lifecycle.has_local_logins(),
             is_stranded: self.lifecycle.is_opening()

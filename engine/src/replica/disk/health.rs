@@ -35,6 +35,7 @@ pub(in crate::replica) struct Health {
     is_needed: Cell<bool>,
     /// Whether hung or exhausted disks leave no quorum that can store an entry.
     is_stuck: Cell<bool>,
+    lacks_disks: Cell<bool>,
     /// The commit index at the previous tick.
     commit: Cell<u64>,
     /// The term in which this leader last began a hand-over, and when.
@@ -98,12 +99,21 @@ impl Health {
         self.is_needed.get()
     }
 
-    /// Derives `is_stuck` for a voter. If voters are merely missing, Raft's own check of the
+    /// Derives `is_stuck` and `lacks_disks` for a voter. If voters are merely missing, Raft's own check of the
     /// quorum decides, because a connection may be back in a moment.
     pub(super) fn note_disks(&self, ready: &[Voter], voters_count: usize) {
-        let disks = ready.iter().map(|voter| voter.disk).chain([self.told()]);
-        let working = disks.filter(|disk| !disk.is_hung && disk.room < Room::Exhausted).count();
-        self.is_stuck.set(working <= ready.len() && working <= voters_count / 2);
+        let lack_quorum = |room: Room| {
+            let disks = ready.iter().map(|voter| voter.disk).chain([self.told()]);
+            let working = disks.filter(|disk| !disk.is_hung && disk.room < room).count();
+            working <= ready.len() && working <= voters_count / 2
+        };
+        self.is_stuck.set(lack_quorum(Room::Exhausted));
+        self.lacks_disks.set(lack_quorum(Room::Awaited));
+    }
+
+    /// Whether hung or full disks leave no quorum that can store a write which adds data.
+    pub(in crate::replica) fn lacks_disks(&self) -> bool {
+        self.lacks_disks.get()
     }
 
     /// Whether hung or exhausted disks leave no quorum that can store an entry. Such a quorum

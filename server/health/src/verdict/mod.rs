@@ -2,6 +2,7 @@
 
 mod absence;
 mod capacity;
+mod commands;
 mod problems;
 #[cfg(test)]
 mod tests;
@@ -139,10 +140,10 @@ impl Verdict {
         let Some(quorum) = quorum(view).filter(|_| is_known) else {
             return Verdict::without_members(view);
         };
-        let causes = causes(view, quorum);
+        let mut causes = causes(view, quorum);
+        causes.iter_mut().for_each(|cause| commands::aim(cause, view));
         let has_alarm = causes.iter().any(|cause| cause.check == "alarms");
-        let is_writer = |it: &&Member| !problems::keeps_from_writing(it) && !is_missing(it);
-        let has_writers = voters(view).filter(is_writer).count() >= majority(view);
+        let has_writers = has_writers(view) && problems::of_quorum(view).is_none();
         let serves = matches!(quorum, Quorum::Proven | Quorum::Reported);
         let accepts_writes = serves && has_writers && !has_alarm;
         let state = match causes.first() {
@@ -205,6 +206,7 @@ fn causes(view: &View, quorum: Quorum) -> Vec<Cause> {
     let mut causes = alarms(view);
     causes.extend(view.members.iter().filter_map(|member| absence::of(member, view, quorum)));
     causes.extend(view.members.iter().flat_map(problems::of));
+    causes.extend(problems::of_quorum(view).filter(|_| has_writers(view)));
     let is_known = |full: &Cause| {
         let mut known = causes.iter().filter(|it| it.resource == full.resource);
         let member = |cause: &Cause| cause.member.map(|(id, _)| id);
@@ -231,6 +233,12 @@ fn voters(view: &View) -> impl Iterator<Item = &Member> {
 
 fn majority(view: &View) -> usize {
     voters(view).count() / 2 + 1
+}
+
+/// Whether a majority of the voters runs, and reports nothing that keeps it from storing writes.
+fn has_writers(view: &View) -> bool {
+    let is_writer = |it: &&Member| !problems::keeps_from_writing(it) && !is_missing(it);
+    voters(view).filter(is_writer).count() >= majority(view)
 }
 
 fn is_missing(member: &Member) -> bool {

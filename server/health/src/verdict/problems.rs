@@ -4,7 +4,7 @@
 //! because the verdict finds those out for etcd too.
 
 use super::{Cause, Severity};
-use crate::view::Member;
+use crate::view::{Member, View};
 
 /// One value of the label `reason`.
 struct Problem {
@@ -111,6 +111,15 @@ pub fn of(member: &Member) -> Vec<Cause> {
         Cause { resource, ..cause.about(member, problem.state) }
     };
     reported(member).map(cause).collect()
+}
+
+/// The cause for full or hung disks that leave no quorum. Each member learns of them from its
+/// peers, so this is known even if the members with those disks cannot be asked.
+pub fn of_quorum(view: &View) -> Option<Cause> {
+    let cause = "Too many voters have a full or hung disk, so no quorum can store a write.";
+    let next = "Check the disk of each member. Free space there, or delete keys and compact.";
+    let is_reported = view.members.iter().any(|member| reports(member, "quorum_lacks_disks"));
+    is_reported.then(|| Cause::new(Severity::Problem, "disk", cause.to_owned(), next))
 }
 
 /// The causes for the other keyspaces of the member's process. A learner is skipped, because it is

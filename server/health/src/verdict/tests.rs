@@ -217,7 +217,7 @@ fn a_missing_member_is_named_with_the_cause() {
         (|it| it.freeze(3), Degraded, "ok, ok, hangs", "m3 hangs"),
         (switch_off, Degraded, "ok, ok, unreachable", "not heard by m1 or m2"),
         (|it| it.cut_off(3), Degraded, "ok, ok, cut off", "m3 is cut off from the leader"),
-        (add, Degraded, "not started, ok, ok, ok", "`etcdctl member remove 4`"),
+        (add, Degraded, "not started, ok, ok, ok", "etcdctl member remove 4`"),
     ]);
 }
 
@@ -232,7 +232,12 @@ fn a_learner_is_a_fault_only_if_the_cluster_lacks_its_vote() {
     let removed = |it: &mut Cluster| it.listed.truncate(2);
     check(&[
         (|it| it.demote(3), Degraded, "ok, ok, ok", "any failure of a voter stops the cluster"),
-        (|it| it.demote(3), Degraded, "ok, ok, ok", "Promote it with `etcdctl member promote 3`"),
+        (
+            |it| it.demote(3),
+            Degraded,
+            "ok, ok, ok",
+            "=http://m1.test:2379 etcdctl member promote 3`",
+        ),
         (beside_one_voter, Healthy, "ok, ok, ok", "m3 is a learner, so it has no vote"),
         (beside_three_voters, Healthy, "ok, ok, ok, runs", "all 3 voters run"),
         (removed, Healthy, "ok, ok", "both voters run, and m1 leads. Neither may fail."),
@@ -253,7 +258,7 @@ fn an_unfinished_move_is_named_and_leaves_the_cluster_healthy() {
         (|it| it.convert(1, 2), Healthy, "ok, ok, ok", "Ringbolt m2 2 follower ok 0 - 0 B etcd"),
         (two_are_moved, Healthy, "ok, ok, ok", "- m3 still runs etcd."),
         (all_are_moved, Healthy, "ok, ok, ok", "Healthy, but the move from etcd is not finished"),
-        (count_is_outdated, Healthy, "ok, ok, ok", "Next: Run `ringbolt-admin finish`"),
+        (count_is_outdated, Healthy, "ok, ok, ok", "=http://m1.test:2379 ringbolt-admin finish`"),
         (others_are_hidden, Healthy, "ok, runs, runs", "- 2 members still run etcd."),
     ]);
 }
@@ -476,7 +481,7 @@ fn a_cluster_with_a_quorum_is_at_worst_degraded() {
         (|it| it.report(2, "recovering"), Degraded, "ok, recovering, ok", "does not vote"),
         (|it| it.fill(1, 0.8), Healthy, "nearly full, ok, ok", "used 80 % of its memory"),
         (|it| it.fill(1, 1.0), Degraded, "full, ok, ok", "give the member more memory"),
-        (quota_of_etcd, Degraded, "ok, NOSPACE, ok", "0` and `etcdctl defrag --cluster`, and"),
+        (quota_of_etcd, Degraded, "ok, NOSPACE, ok", "2379 etcdctl defrag --cluster`, and"),
         (lag, Degraded, "ok, ok, far behind", "m3 is 9000 entries behind"),
     ]);
 }

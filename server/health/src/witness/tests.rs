@@ -101,6 +101,22 @@ fn the_advice_under_nospace_follows_its_steps() {
 }
 
 #[test]
+fn the_commands_for_another_keyspace_cannot_reach_the_default_one() {
+    let events = report(&format!(
+        "{ALARM}\nringbolt_fullness_ratio{{resource=\"quota\"}} 0.9\n\
+         ringbolt_keyspace_info{{fsync=\"safe\",keyspace=\"events\"}} 1"
+    ));
+    expect(&events, "critical", &["`ETCDCTL_ENDPOINTS=URL_OF_THE_KEYSPACE_events etcdctl compact"]);
+    assert!(!events.to_string().contains("`etcdctl"), "{events}");
+}
+
+#[test]
+fn full_disks_of_the_peers_make_writes_fail_here_too() {
+    let full = report(r#"ringbolt_health_problem{reason="quorum_lacks_disks"} 1"#);
+    expect(&full, "critical", &["but writes fail", "Too many voters have a full or hung disk"]);
+}
+
+#[test]
 fn what_status_mentions_is_on_the_page_too() {
     let keyspace = r#"ringbolt_keyspace_problem{cause="it is full",keyspace="events"} 1"#;
     expect(&report(keyspace), "critical", &["Degraded", "events has a problem on m1: it is full"]);

@@ -32,6 +32,7 @@ pub(super) fn write(
         ("disk_stalled", status.disk_stall >= replica.config().election_timeout()),
         ("nospace_alarm", alarms.no_space()),
         ("disk_full", status.is_disk_full),
+        ("quorum_lacks_disks", status.lacks_disks),
         ("memory_full", is_memory_full),
         ("fallen_out", replica.fallen_out() == Some(Reason::FallenOut)),
         ("installing_snapshot", peers.iter().any(|peer| peer.is_receiving_snapshot)),
