@@ -58,8 +58,9 @@ check_from_etcd() {
     spawn 1 env ETCD_NAME="$(hostname)" ETCD_DATA_DIR="$old" \
         sh -ac ". $WORK/etc/ringbolt/etcd.env; exec $PEERS_DIR/bin/etcd \$DAEMON_ARGS"
     put 1 from etcd
-    ! dry_run "$old" || fail "the dry run has missed a running etcd"
-    grep -q 'memory needed' "$WORK/output" || fail "no estimate beside a running etcd: $(cat "$WORK/output")"
+    dry_run "$old" || fail "a valid start line fails beside a running etcd: $(cat "$WORK/output")"
+    grep -q 'etcd is running' "$WORK/output" || fail "the dry run has missed a running etcd"
+    ! ETCD_HEARTBEAT_INTERVAL=soon dry_run "$old" || fail "a wrong setting passes beside a running etcd"
     stop_members 1
     mkdir -p "$(dirname "$new")"
     mv -nT "$old" "$new"
