@@ -76,11 +76,7 @@ pub fn run(input: &Input<'_>) -> ExitCode {
         }
         Err(error) => match start_line(input).filter(|_| error.use_stderr()) {
             Some(arguments) if matches!(&arguments[..], [_, file] if Path::new(file).is_file()) => {
-                let file = quoted(Path::new(&arguments[1]));
-                Err(format!(
-                    "a dry run reads a data directory, which --data-dir names; to check a \
-                     snapshot, run: ringbolt-admin assess {file}"
-                ))
+                Err(advice_for_file(Path::new(&arguments[1])))
             }
             Some(arguments) => match check::verify(&Input { arguments: &arguments, ..*input }) {
                 Ok(config) => dry_run(&config.data_dir, config.wal_dir.as_deref(), Some(&config)),
@@ -99,6 +95,15 @@ pub fn run(input: &Input<'_>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn advice_for_file(path: &Path) -> String {
+    let check = match check::review::is_text_file(path) {
+        true => "a file of settings, run: ringbolt-admin assess --settings",
+        false => "a snapshot, run: ringbolt-admin assess",
+    };
+    let file = quoted(path);
+    format!("a dry run reads a data directory, which --data-dir names; to check {check} {file}")
 }
 
 /// The server's command line, if the arguments are those of a dry run with etcd's flags. They may
@@ -140,13 +145,19 @@ fn dry_run(data_dir: &Path, wal_dir: Option<&Path>, config: Option<&Config>) -> 
     let budget = config.map_or(0, |config| config.memory_budget_bytes);
     let quota =
         config.map_or(effective_quota_bytes(0), |config| config.default_keyspace().quota_bytes);
-    let Some(loaded) = convert::inspect(data_dir, wal_dir, &mut reading_bar())? else {
-        print(
-            "etcd is running, so its store was not checked. Repeat this command once etcd is \
-             stopped.\nTo see the memory and the disk space that the store needs, run: \
-             ringbolt-admin assess",
-        );
-        return Ok(());
+    let assess = "To see the memory and the disk space that the store needs, run: ringbolt-admin \
+                  assess";
+    let loaded = match convert::inspect(data_dir, wal_dir, &mut reading_bar())? {
+        Ok(loaded) => loaded,
+        // Without a start line, nothing at all has been checked.
+        Err(in_use) if config.is_none() => return Err(format!("{in_use}\n{assess}")),
+        Err(_) => {
+            print(&format!(
+                "etcd is running, so its store was not checked. Repeat this command once etcd is \
+                 stopped.\n{assess}"
+            ));
+            return Ok(());
+        }
     };
     let (NewStore { identity, state, entries, .. }, needs) =
         (&loaded.store, Needs::of(&loaded.store, budget));

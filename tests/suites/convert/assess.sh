@@ -32,6 +32,28 @@ put_small_keys() { # in one revision, each with the lease $1
         { echo; cat; printf '\n\n'; } | at 1 txn >/dev/null
 }
 
+with_unit() { # with_unit STATUS LINE...: assesses before.db with a unit of these lines
+    printf '%s\n' '[Service]' "${@:2}" >"$WORK/unit"
+    assess "$1" "$WORK/before.db" --settings "$WORK/unit"
+}
+
+check_verdicts() { # beside a running m1
+    with_unit 3 "EnvironmentFile=-$WORK/none" 'ExecStart=etcd --proxy=on'
+    says 'a setting is refused: --proxy=on' && says 'none, which cannot be read here'
+    with_unit 3 'Environment=ETCD_MAX_WALS=%i' 'ExecStart=etcd'
+    with_unit 0 "EnvironmentFile=-$WORK/none" 'MemoryMax=1G' 'ExecStart=docker run -v /mnt:/data image etcd --data-dir=/data/a'
+    says 'Some settings could not be checked' && says 'convert --dry-run --data-dir /mnt/a'
+    with_unit 3 'ExecStart=etcd --data-dir=/var/lib/rancher/rke2/server/db/etcd'
+    says 'restore a snapshot into an external Ringbolt'
+    with_unit 1 'ExecStart=etcd'
+    with_unit 3 'MemoryMax=16M' 'ExecStart=etcd --data-dir=/data'
+    assess 3 --endpoints "$(client_url 1)" --settings "$WORK/unit"
+    says 'the memory limit is 16.00 MiB; raise it'
+    assess 1 "$WORK/unit"
+    says "--settings $WORK/unit"
+    fails_with "assess --settings $WORK/unit" "$BIN" convert --dry-run "$WORK/unit"
+}
+
 part_assess() {
     local lease bound stored commands http
     fresh
@@ -50,7 +72,8 @@ part_assess() {
     env -C "$WORK" PATH="$(dirname "$(realpath "$ADMIN")"):$(dirname "$ETCDCTL"):$PATH" sh -c "$commands" >"$WORK/assessed" 2>&1 ||
         fail "the next commands have failed: $(cat "$WORK/assessed")"
     says '1 member, 121 keys'
-    convert 1 --dry-run >"$WORK/assessed" || fail "a dry run fails beside a running etcd"
+    fails_with 'run: ringbolt-admin assess' convert 1 --dry-run
+    "$BIN" convert --dry-run -- --data-dir "$DATA" >"$WORK/assessed" || fail "a valid start line fails beside a running etcd"
     says 'etcd is running'
     fails_with "ringbolt-admin assess $WORK/before.db" "$BIN" convert --dry-run "$WORK/before.db"
 
@@ -62,6 +85,7 @@ part_assess() {
     assess 3 "$WORK/before.db" --settings "$WORK/unit"
     says 'not defined: -no-such' && says 'the memory limit is 16.00 MiB; raise it' && says 'no effect: - --max-wals'
     head -c 20000 "$WORK/before.db" | assess 1 -
+    check_verdicts
 
     # Without the metrics, a sample from four narrow ranges takes their place.
     stop_members 1
@@ -102,7 +126,7 @@ part_assess_obstacles() {
     head -c 500000 /dev/zero | tr '\0' x | fails_with 'space exceeded' at 1 put large
     at 1 snapshot save "$WORK/full.db" >/dev/null 2>&1
     assess 3 "$WORK/full.db"
-    says 'the alarm NOSPACE is active'
+    says 'the alarm NOSPACE is active' && says "the members' health was not checked"
     at 1 auth enable >/dev/null 2>&1
     assess 3 --endpoints "$(client_url 1)" --user root:confidential
     says 'the alarm NOSPACE is active'

@@ -161,16 +161,15 @@ impl Probe {
 
     /// Takes the higher of two counts, each of which covers what the other misses. The first allows
     /// a put and a delete for each revision of the history, and misses large transactions. The
-    /// second gives all versions the mean size of the puts since etcd has started.
+    /// second goes by the size of the puts.
     fn versions_by_metrics(&self, keys: u64) -> u64 {
         let compacted = self.count("etcd_debugging_mvcc_compact_revision").unwrap_or(0);
         let revisions = self.header.revision.unsigned_abs().saturating_sub(compacted);
         let by_revisions = keys.saturating_add(revisions.saturating_mul(2));
         let put_bytes = self.count("etcd_debugging_mvcc_total_put_size_in_bytes");
-        let puts = put_bytes.zip(self.count("etcd_mvcc_put_total"));
-        let mean_bytes = puts.and_then(|(bytes, count)| bytes.checked_div(count));
-        let by_size = mean_bytes.map_or(0, |bytes| self.versions_of_size(bytes));
-        by_revisions.max(by_size).min(self.versions_of_size(1))
+        let (put_bytes, puts) = put_bytes.zip(self.count("etcd_mvcc_put_total")).unwrap_or((0, 0));
+        let by_size = versions_by_puts(self.used_bytes(), puts, put_bytes);
+        by_revisions.max(by_size).min(versions_of_size(self.used_bytes(), 1))
     }
 
     /// Gives all versions the size of the smallest one in the sample. A range that is empty or may
@@ -188,12 +187,7 @@ impl Probe {
         };
         let sample = SAMPLE_PREFIXES.into_iter().flat_map(sample);
         let smallest = sample.map(|pair| (pair.key.len() + pair.value.len()) as u64).min();
-        self.versions_of_size(smallest.unwrap_or(1))
-    }
-
-    /// How many versions fit into the store, if each has `bytes` of key and value.
-    fn versions_of_size(&self, bytes: u64) -> u64 {
-        self.used_bytes() / bytes.saturating_add(Needs::ETCD_VERSION_BYTES)
+        versions_of_size(self.used_bytes(), smallest.unwrap_or(1))
     }
 
     /// With a member down, stopping another for its conversion may cost the quorum.
@@ -209,6 +203,19 @@ impl Probe {
             )
         })
     }
+}
+
+/// How many versions fit into `used_bytes`, if each has `bytes` of key and value.
+fn versions_of_size(used_bytes: u64, bytes: u64) -> u64 {
+    used_bytes / bytes.saturating_add(Needs::ETCD_VERSION_BYTES)
+}
+
+/// etcd counts its puts only since its start, so they tell nothing about the part of the store that
+/// they cannot have filled. That part is taken to hold the smallest versions.
+fn versions_by_puts(used_bytes: u64, puts: u64, put_bytes: u64) -> u64 {
+    let filled = puts.saturating_mul(Needs::ETCD_VERSION_BYTES).saturating_add(put_bytes);
+    let known = filled.min(used_bytes);
+    versions_of_size(known, put_bytes / puts.max(1)) + versions_of_size(used_bytes - known, 1)
 }
 
 /// Whether the member has a service that only Ringbolt has. Ringbolt refuses the empty request or
@@ -253,4 +260,19 @@ fn command(program: &str, url: &str) -> String {
         }
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_count_of_versions_holds_after_a_restart() {
+        let (old, each) = (768_000, 12 + Needs::ETCD_VERSION_BYTES);
+        assert_eq!(versions_by_puts(old * each, 9 * old, 9 * old * 12), old);
+        for (puts, size) in [(0, 0), (3, 1_000_000), (10_000, 2000)] {
+            let used_bytes = old * each + puts * (size + Needs::ETCD_VERSION_BYTES);
+            assert_eq!(versions_by_puts(used_bytes, puts, puts * size), puts + old * each / 42);
+        }
+    }
 }

@@ -109,7 +109,7 @@ pub fn run(options: Options) -> Result<ExitCode, String> {
 
 fn assess(options: Options) -> Result<Report, String> {
     let line = (!options.settings.is_empty()).then(|| StartLine::read(&options.settings));
-    let settings = line.transpose()?.map(|line| (line.review(), line));
+    let settings = line.transpose()?.map(|line| line.review().map(|it| (it, line))).transpose()?;
     let config = settings.as_ref().and_then(|(review, _)| review.config.as_ref());
     let budget = config.map_or(0, |config| config.memory_budget_bytes);
     let store = match &options.snapshot {

@@ -1,12 +1,14 @@
 //! Judges a store and its settings. A `Report` is also the output of `--json`.
 
+use std::path::Path;
+
 use ringbolt_client::sizing::{self, MIB};
 use ringbolt_connect::file::quoted;
 use ringbolt_connect::quantity::size_text;
 use ringbolt_engine::etcd_files::import::check_storage_version;
 use ringbolt_engine::state::etcd::Dialect;
 use ringbolt_server::cli::check::review::Review;
-use ringbolt_server::disk::Times;
+use ringbolt_server::disk::{Needs, Times};
 use serde::Serialize;
 
 use super::start_line::{StartLine, UNKNOWN};
@@ -14,6 +16,8 @@ use super::{Store, release};
 
 /// The oldest etcd whose files can be converted.
 const RELEASE_MIN: (u32, u32) = (3, 4);
+/// Where RKE2 and k3s keep the files of their etcd.
+const RANCHER: &str = "/var/lib/rancher";
 
 /// The whole assessment.
 #[derive(Serialize)]
@@ -83,6 +87,8 @@ pub struct Settings {
     /// The files that were read.
     pub files: Vec<String>,
     pub refused: Vec<String>,
+    /// What could not be checked, and why.
+    pub unchecked: Vec<String>,
     pub different: Vec<Remark>,
     pub without_effect: Vec<Remark>,
 }
@@ -125,15 +131,17 @@ impl Report {
         let figures = Figures::of(&store);
         let mut obstacles = std::mem::take(&mut store.obstacles);
         obstacles.extend(obstacles_of(&store));
+        obstacles.extend(rancher(&store, settings.as_ref()));
         let mut warnings = std::mem::take(&mut store.warnings);
         let mut next = next_commands(&store, settings.as_ref());
         let settings = settings.map(|(review, line)| {
             let (too_little, tight) = fit(&store, &figures, &review, &line);
-            let (settings, of_settings) = Settings::of(review, line);
+            let of_start = review.warnings.iter().map(|text| text.replace(UNKNOWN, "VARIABLE"));
+            warnings.extend(tight.into_iter().chain(of_start));
+            let settings = Settings::of(review, line);
             obstacles
                 .extend(settings.refused.iter().map(|it| format!("a setting is refused: {it}")));
             obstacles.extend(too_little);
-            warnings.extend(tight.into_iter().chain(of_settings));
             settings
         });
         // Each obstacle names its own next step.
@@ -189,29 +197,45 @@ impl Seconds {
 }
 
 impl Settings {
-    /// Also returns the warnings. A refusal is only a warning if it may be due to a value that the
-    /// files do not have.
-    fn of(review: Review, line: StartLine) -> (Settings, Vec<String>) {
-        let (mut doubtful, mut refused): (Vec<_>, Vec<_>) =
+    /// A flag whose value is not known is left out, and the others are checked without it. Any
+    /// other refusal stands even if a gap may be its cause, because the check has stopped there.
+    fn of(review: Review, line: StartLine) -> Settings {
+        let (unknown, mut refused): (Vec<_>, Vec<_>) =
             review.refused_flags.into_iter().partition(|cause| cause.contains(UNKNOWN));
-        let has_gaps = !doubtful.is_empty() || !line.gaps.is_empty();
-        match review.refusal {
-            Some(cause) if has_gaps || cause.contains(UNKNOWN) => doubtful.push(cause),
-            cause => refused.extend(cause),
-        }
-        let doubtful = doubtful.into_iter().map(|cause| {
-            format!("the check is incomplete, perhaps only for lack of a variable's value: {cause}")
-        });
-        let warnings = line.gaps.into_iter().chain(doubtful).chain(review.warnings);
+        let unknown =
+            unknown.iter().map(|cause| format!("a flag needs a variable's value: {cause}"));
+        let gaps = Vec::from_iter(line.gaps.into_iter().chain(unknown));
+        refused.extend(review.refusal.map(|cause| {
+            let advice = ". If a value that these files lack is the cause, write it into a copy";
+            let is_certain = gaps.is_empty() && !cause.contains(UNKNOWN);
+            cause + if is_certain { "" } else { advice }
+        }));
+        let shown = |text: &String| text.replace(UNKNOWN, "VARIABLE");
         let remark = |(setting, reason)| Remark { setting, reason };
-        let settings = Settings {
+        Settings {
             files: line.files.iter().map(|path| path.display().to_string()).collect(),
-            refused,
+            refused: refused.iter().map(shown).collect(),
+            unchecked: gaps.iter().chain(&review.gaps).map(shown).collect(),
             different: review.different.into_iter().map(remark).collect(),
             without_effect: review.without_effect.into_iter().map(remark).collect(),
-        };
-        (settings, warnings.map(|text| text.replace(UNKNOWN, "VARIABLE")).collect())
+        }
     }
+}
+
+fn rancher(store: &Store, settings: Option<&(Review, StartLine)>) -> Option<String> {
+    let mut paths = vec![Path::new(&store.source)];
+    if let Some((review, line)) = settings {
+        paths.extend(line.files.iter().map(|path| path.as_path()));
+        paths.extend(review.config.iter().flat_map(|it| it.file.as_deref()));
+        paths.extend(review.config.iter().map(|it| it.data_dir.as_path()));
+    }
+    paths.iter().any(|path| path.starts_with(RANCHER)).then(|| {
+        format!(
+            "this etcd has files under {RANCHER}, and RKE2 and k3s cannot work with a converted \
+             directory; instead, restore a snapshot into an external Ringbolt with `ringbolt \
+             snapshot restore`, as \"Ways to move\" in the manual describes"
+        )
+    })
 }
 
 fn obstacles_of(store: &Store) -> Vec<String> {
@@ -252,10 +276,13 @@ fn fit(
     if let Some(limit) = line.memory_limit_bytes.filter(|limit| *limit < figures.ram_bytes) {
         let text = format!("the memory limit is {}", size_text(limit));
         let advice = format!("{text}; raise it to more than {} MiB", figures.ram_bytes / MIB);
-        if store.is_live {
-            warnings.push(format!("{text}, which may be too low; a snapshot will tell"));
-        } else if limit < store.needs.memory_bytes {
+        // Of a running etcd's store, it is only certain that it needs as much as an empty one.
+        let budget = review.config.as_ref().map_or(0, |config| config.memory_budget_bytes);
+        let least = if store.is_live { &Needs::at_most(0, 0, 0, budget) } else { &store.needs };
+        if limit < least.memory_bytes {
             obstacle = Some(advice);
+        } else if store.is_live {
+            warnings.push(format!("{text}, which may be too low; a snapshot will tell"));
         } else {
             warnings.push(advice);
         }
@@ -281,7 +308,8 @@ fn next_commands(store: &Store, settings: Option<&(Review, StartLine)>) -> Vec<S
         return commands;
     }
     let config = settings.and_then(|(review, _)| review.config.as_deref());
-    let known = |path: &std::path::Path| Some(quoted(path)).filter(|it| !it.contains(UNKNOWN));
+    let known =
+        |path: &Path| Some(quoted(&settings?.1.on_host(path))).filter(|it| !it.contains(UNKNOWN));
     let data_dir = config.filter(|it| !it.data_dir_is_default).and_then(|it| known(&it.data_dir));
     let wal_dir = config.and_then(|it| known(it.wal_dir.as_ref()?));
     vec![format!(

@@ -4,10 +4,12 @@ use std::cell::Cell;
 use std::io;
 use std::path::Path;
 
+use ringbolt_connect::file::quoted;
 use ringbolt_connect::quantity::size_text;
 use ringbolt_engine::etcd_files::ReadAt;
 use ringbolt_engine::etcd_files::import::{Imported, import};
 use ringbolt_io::process;
+use ringbolt_server::cli::check::review::is_text_file;
 use ringbolt_server::cli::snapshot::open_in_memory;
 use ringbolt_server::cli::{progress, temporary};
 use ringbolt_server::disk::Needs;
@@ -17,6 +19,8 @@ use super::{Alarms, Store, release};
 
 const NO_DIGEST: &str = "the file has no digest, so it is no complete snapshot: damage would go \
                          unnoticed, and a member/snap/db lacks the newest writes";
+const NO_HEALTH: &str = "the members' health was not checked, because a snapshot does not show it; \
+                         assess the running etcd before you stop a member";
 
 /// Reads the snapshot at `path`. `budget` is `--memory-budget`.
 ///
@@ -34,6 +38,9 @@ pub fn read(path: &Path, budget: u64) -> Result<Store, String> {
              etcd with: ringbolt convert --dry-run --data-dir DIR"
                 .to_owned(),
         ));
+    } else if is_text_file(path) {
+        let advice = "it is text, and no snapshot; if it has etcd's settings, give it as";
+        return Err(named(format!("{advice}: --settings {}", quoted(path))));
     }
     let file = open_in_memory(path)?;
     let mut warnings = Vec::new();
@@ -49,6 +56,9 @@ pub fn read(path: &Path, budget: u64) -> Result<Store, String> {
     let (mut state, of_state) = imported.state.into_state().map_err(named)?;
     while state.mvcc.compact_slice(usize::MAX / 2) {}
     warnings.extend(imported.warnings.into_iter().chain(of_state).map(named));
+    if state.members.len() > 1 {
+        warnings.push(NO_HEALTH.to_owned());
+    }
     Ok(Store {
         is_live: false,
         etcd_version: version.as_deref().and_then(release).map(|(a, b)| format!("{a}.{b}")),

@@ -12,7 +12,12 @@ const COLUMNS: usize = 100;
 
 /// The text, with a line break at its end.
 pub fn render(report: &Report) -> String {
-    let mut parts = vec![line(headline(report), "") + &list(&report.obstacles)];
+    let has_gaps = report.settings.as_ref().is_some_and(|it| !it.unchecked.is_empty());
+    let mut head = line(headline(report), "") + &list(&report.obstacles);
+    if has_gaps {
+        head += "Some settings could not be checked, as listed below.\n";
+    }
+    let mut parts = vec![head];
     if let (Some(store), Some(figures)) = (&report.store, &report.needs) {
         parts.push(line(&summary(store), "") + &needs(figures));
         parts.push(match &report.settings {
@@ -38,7 +43,7 @@ fn headline(report: &Report) -> &'static str {
         }
         (Verdict::Blocked, _) => "Not ready to move:",
         (_, Some(Method::OneAtATime)) => {
-            "Ready to move, one member at a time and without an outage."
+            "Ready to move, one member at a time. There is no outage as long as the others are up."
         }
         (_, Some(Method::AllAtOnce)) => {
             "Ready to move, with an outage: all members must stop, because this etcd is too old to \
@@ -111,16 +116,18 @@ fn needs(figures: &Figures) -> String {
 
 fn of_settings(settings: &Settings) -> String {
     let refused = match settings.refused.len() {
-        0 => "none is refused".to_owned(),
+        0 if settings.unchecked.is_empty() => "none is refused".to_owned(),
+        0 => "no refusal in the part that could be checked".to_owned(),
         count => format!("{count} refused, as listed above"),
     };
     let mut text = line(&format!("Settings in {}: {refused}.", settings.files.join(", ")), "");
-    for (title, remarks) in [
-        ("These behave differently:\n", &settings.different),
-        ("These have no effect:\n", &settings.without_effect),
+    for (title, items) in [
+        ("The check is incomplete:\n", &settings.unchecked),
+        ("These behave differently:\n", &by_reason(&settings.different)),
+        ("These have no effect:\n", &by_reason(&settings.without_effect)),
     ] {
-        if !remarks.is_empty() {
-            text = text + title + &list(&by_reason(remarks));
+        if !items.is_empty() {
+            text = text + title + &list(items);
         }
     }
     text

@@ -3,16 +3,23 @@
 //! The line may be that of another machine or of a container. So this leaves out the checks of
 //! directories and addresses, and reads certificates only if all of them are here.
 
+use std::path::Path;
+
 use ringbolt_io::process;
 use serde_json::Value as Json;
 
 use super::{listeners, report, take_cause};
+use crate::api::auth::Tokens;
 use crate::config::keyspace::Fsync;
+use crate::config::limits::CONFIG_FILE_BYTES_MAX;
 use crate::config::notice::{Audience, Level, Notice};
-use crate::config::table::flags;
-use crate::config::{self, Config, Input, Outcome, validate};
+use crate::config::table::{self, Kind, flags};
+use crate::config::{self, Config, Input, Outcome, removed, validate};
 use crate::log::human::plain;
+use crate::log::output;
+use crate::log::rotation::Rotation;
 use crate::net::tls::Tls;
+use crate::process::fatal;
 
 /// The findings about a start line. The texts may have control characters and URLs with passwords.
 #[derive(Default)]
@@ -27,7 +34,9 @@ pub struct Review {
     pub without_effect: Vec<(String, String)>,
     /// The settings that behave differently than in etcd, each with the difference.
     pub different: Vec<(String, String)>,
-    /// The other warnings of a start, and what could not be checked.
+    /// What could not be checked, and why.
+    pub gaps: Vec<String>,
+    /// The other warnings of a start.
     pub warnings: Vec<String>,
 }
 
@@ -57,13 +66,30 @@ pub fn review(input: &Input<'_>) -> Review {
     review
 }
 
+/// Whether the file at `path` holds text, as settings do and a snapshot does not.
+#[must_use]
+pub fn is_text_file(path: &Path) -> bool {
+    let is_text = |text: String| !text.is_empty() && !text.contains('\0');
+    path.is_file() && process::read_text(path, CONFIG_FILE_BYTES_MAX).is_ok_and(is_text)
+}
+
 impl Review {
+    /// Whether the start line sets nothing, as when its files are not etcd's.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        let mut all = flags().chain(removed::flags()).filter(|flag| flag.name != "config-file");
+        let sets_none = |config: &Config| !all.any(|flag| config.settings.is_set(flag.name));
+        self.refused_flags.is_empty() && self.config.as_deref().is_some_and(sets_none)
+    }
+
     /// A start stops at the first bad flag. To find all of them, this tries each flag alone.
     fn accepted_arguments(&mut self, input: &Input<'_>) -> Vec<String> {
-        let (program, words) = input.arguments.split_at(input.arguments.len().min(1));
-        let is_value = |word: &str| !word.starts_with('-') || word.parse::<f64>().is_ok();
+        let (program, mut words) = input.arguments.split_at(input.arguments.len().min(1));
         let mut accepted = program.to_vec();
-        for flag in words.chunk_by(|_, next| is_value(next)) {
+        while let [first, rest @ ..] = words {
+            let has_value = rest.first().is_some_and(|next| is_value_of(first, next));
+            let flag;
+            (flag, words) = words.split_at(1 + usize::from(has_value));
             let arguments = [program, flag].concat();
             let read_file = &|_: &_| Ok(String::new());
             match config::load(&Input {
@@ -82,16 +108,29 @@ impl Review {
     }
 
     fn check(&mut self, config: &Config) -> Result<(), String> {
+        config.log.rotation.as_ref().map(|it| Rotation::parse(it, &mut Vec::new())).transpose()?;
+        config.log.outputs.iter().try_for_each(|name| output::file_of(name).map(drop))?;
         validate::start(config)?;
         listeners::check(config)?;
+        Tls::check_flags(config)?;
         self.warnings.extend(Tls::notices(config).iter().map(report::sentence));
-        let files = flags().filter(|it| it.name.ends_with("-file") && it.name != "config-file");
+        let is_missing = |path: &Path| std::fs::File::open(path).is_err();
+        let gap = |what: &str, path: &Path| {
+            format!("{what} were not checked, because {} cannot be read here", path.display())
+        };
+        if let Err(cause) = Tokens::check(config) {
+            let keys = config.auth_token.split(',').filter_map(|part| part.split_once("-key="));
+            let mut blamed = keys.map(|(_, path)| path).filter(|path| cause.contains(path));
+            match blamed.find(|path| !path.is_empty() && is_missing(Path::new(path))) {
+                Some(path) => self.gaps.push(gap("the keys of --auth-token", Path::new(path))),
+                None => return Err(fatal::auth_token(cause).into()),
+            }
+        }
+        let is_file = |name: &str| ["-file", "cert", "-key"].iter().any(|end| name.ends_with(end));
+        let files = flags().filter(|it| is_file(it.name) && it.name != "config-file");
         let mut files = files.filter_map(|flag| config.settings.path(flag.name));
-        if let Some(missing) = files.find(|path| std::fs::File::open(path).is_err()) {
-            let missing = missing.display();
-            self.warnings.push(format!(
-                "the certificates were not checked, because {missing} cannot be read here"
-            ));
+        if let Some(missing) = files.find(|path| is_missing(path)) {
+            self.gaps.push(gap("the certificates", &missing));
             return Ok(());
         }
         let now_s = i64::try_from(process::wall_now().as_secs()).unwrap_or(i64::MAX);
@@ -129,6 +168,18 @@ impl Review {
             (None, _) => self.warnings.push(report::sentence(notice)),
         }
     }
+}
+
+/// Whether the word `next` is the value of the word `flag`. A value may be a secret that begins
+/// with a dash, so after an unknown flag only a word that is clearly a flag counts as one.
+fn is_value_of(flag: &str, next: &str) -> bool {
+    let find = |word: &str| {
+        let name = word.strip_prefix('-')?.trim_start_matches('-').split('=').next()?;
+        table::find(name).or_else(|| removed::find(name))
+    };
+    let is_open = flag.starts_with('-') && !flag.contains('=');
+    let is_no_flag = || !next.starts_with("--") && find(next).is_none();
+    is_open && find(flag).map_or_else(is_no_flag, |known| known.kind != Kind::Bool)
 }
 
 /// The differences about which a start does not warn.

@@ -97,7 +97,8 @@ pub fn command(config: &Config, action: &str) -> String {
     format!("ringbolt convert {action} --data-dir {data_dir}{}", wal.unwrap_or_default())
 }
 
-/// Reads etcd's store as a conversion would, and changes nothing. `None` if it is in use.
+/// Reads etcd's store as a conversion would, and changes nothing. The inner error is the refusal
+/// because the store is in use.
 ///
 /// # Errors
 /// Why a conversion would be refused. Disk space and the peers are not checked.
@@ -105,7 +106,7 @@ pub fn inspect(
     data_dir: &Path,
     wal_dir: Option<&Path>,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<Option<Loaded>, String> {
+) -> Result<Result<Loaded, String>, String> {
     if data_dir::identify(data_dir, &[], &mut Vec::new())? != DirectoryState::Etcd {
         let what = match etcd::has_been_here(data_dir) {
             true => "is already converted",
@@ -115,10 +116,10 @@ pub fn inspect(
     }
     let source = locks::locate(data_dir, wal_dir, false)?;
     let _locks = match locks::lock(&source) {
-        Err(_) if locks::is_database_locked(&source) => return Ok(None),
+        Err(refusal) if locks::is_database_locked(&source) => return Ok(Err(refusal)),
         locks => locks?,
     };
-    load(&source, progress).map(Some)
+    load(&source, progress).map(Ok)
 }
 
 impl Conversion {

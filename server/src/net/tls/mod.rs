@@ -85,6 +85,15 @@ impl Tls {
         Ok(certificates)
     }
 
+    /// Makes those checks of `check` that need no file.
+    ///
+    /// # Errors
+    /// As for `load`.
+    pub fn check_flags(config: &Config) -> Result<(), String> {
+        Settings::new(config, Side::Peer).and(Settings::new(config, Side::Client))?;
+        listens(config).then(|| Protocol::new(&config.security)).transpose().map(drop)
+    }
+
     /// The warnings about the flags that `load` logs. Those about certificates come from
     /// [`CertificateInfo::warning`].
     #[must_use]

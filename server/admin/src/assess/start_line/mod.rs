@@ -27,6 +27,9 @@ use ringbolt_server::config::yaml_document::{Content, Document};
 /// valid as a name, as a host and in a path. Source: RFC 5737.
 pub const UNKNOWN: &str = "192.0.2.254";
 
+const NO_SETTING: &str = "no setting of etcd was found; give --settings etcd's own manifest, unit, \
+    environment file or configuration file, or check its flags with: ringbolt config check FLAGS";
+
 type Variables = BTreeMap<String, String>;
 
 /// How etcd is started.
@@ -42,6 +45,8 @@ pub struct StartLine {
     pub startup_s: Option<f64>,
     /// Why some settings may be missing.
     pub gaps: Vec<String>,
+    /// The paths in a container, each with the path of the host that is mounted there.
+    mounts: Vec<(PathBuf, PathBuf)>,
     /// The arguments, without the program.
     flags: Vec<String>,
     environment: Variables,
@@ -88,8 +93,9 @@ impl StartLine {
         line.config = match (line.config_path(), &configs[..]) {
             (None, []) => None,
             (Some(path), []) => {
-                let text = read_text(&path).map_err(|error| missing(&path, &error))?;
-                line.files.push(path.clone());
+                let here = line.on_host(&path);
+                let text = read_text(&here).map_err(|error| missing(&here, &error))?;
+                line.files.push(here);
                 Some((path, text))
             }
             (Some(path), [config]) => Some((path, config.text.clone())),
@@ -107,21 +113,41 @@ impl StartLine {
         Ok(line)
     }
 
+    /// Where the host has the file that etcd sees at `path`.
+    pub fn on_host(&self, path: &Path) -> PathBuf {
+        let inside = self
+            .mounts
+            .iter()
+            .filter_map(|(at, host)| Some((host, path.strip_prefix(at).ok()?.components())));
+        match inside.min_by_key(|(_, rest)| rest.clone().count()) {
+            Some((host, rest)) => host.components().chain(rest).collect(),
+            None => path.to_owned(),
+        }
+    }
+
     /// What Ringbolt makes of these settings.
-    pub fn review(&self) -> Review {
+    ///
+    /// # Errors
+    /// The files have no setting of etcd.
+    pub fn review(&self) -> Result<Review, String> {
         let arguments = [&["ringbolt".to_owned()], &self.flags[..]].concat();
         let environment = Vec::from_iter(self.environment.clone());
         let read_file = &|path: &Path| match &self.config {
             Some((named, text)) if named == path => Ok(text.clone()),
             _ => Err("it is not among the settings".to_owned()),
         };
-        review(&Input {
+        let review = review(&Input {
             arguments: &arguments,
             environment: &environment,
             read_file,
             default_host: &|| None,
             translate_path: |_, path| path.to_owned(),
-        })
+        });
+        if !review.is_empty() {
+            return Ok(review);
+        }
+        let gaps = String::from_iter(self.gaps.iter().map(|gap| format!(". Note that {gap}")));
+        Err(at(&self.given[0], &format!("{NO_SETTING}{gaps}")))
     }
 
     fn config_path(&self) -> Option<PathBuf> {
@@ -171,6 +197,8 @@ impl Kind {
             Document::parse(text).map_err(|cause| format!("{UNKNOWN_KIND}: as YAML, {cause}"))?;
         match document.root.map(|root| &document.node(root).content) {
             Some(Content::Map(keys)) if keys.contains_key("kind") => Ok(Kind::Pod),
+            // A file of Docker Compose may have a `name`, which would pass for etcd's.
+            Some(Content::Map(keys)) if keys.contains_key("services") => Err(NO_SETTING.to_owned()),
             Some(Content::Map(_)) => Ok(Kind::Config),
             // Helm's output may begin with an empty document.
             _ if document.ignored_line.is_some() => Ok(Kind::Pod),

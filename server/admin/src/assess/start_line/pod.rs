@@ -1,5 +1,7 @@
 //! Reads the container of etcd in a Kubernetes manifest.
 
+use std::path::{Path, PathBuf};
+
 use ringbolt_connect::quantity::size;
 use ringbolt_server::config::yaml_document::{Content, Document, NodeId};
 
@@ -22,13 +24,17 @@ pub fn read(text: &str, line: &mut StartLine) -> Result<(), String> {
         let document = Document::parse(text)?;
         let spec = Value(&document, document.root).get("spec");
         let specs = [spec, spec.get("template").get("spec")];
-        for container in specs.into_iter().flat_map(|spec| spec.get("containers").items()) {
+        let containers =
+            specs.into_iter().flat_map(|it| it.get("containers").items().map(move |c| (it, c)));
+        for (spec, container) in containers {
             let mut found = StartLine::default();
             let is_named = container.get("name").text() == Some("etcd");
             match read_container(container, is_named, &mut found) {
                 Ok(()) => {
                     let (given, files) = (line.given.clone(), line.files.clone());
-                    *line = StartLine { given, files, ..found };
+                    let mounts = container.get("volumeMounts").items();
+                    let mounts = mounts.filter_map(|mount| host_mount(spec, mount)).collect();
+                    *line = StartLine { given, files, mounts, ..found };
                     return Ok(());
                 }
                 Err(error) if is_named => cause = error,
@@ -69,6 +75,16 @@ fn read_container(
     let waits = number("failureThreshold", 3.0) * number("periodSeconds", 10.0);
     line.startup_s = probe.1.map(|_| number("initialDelaySeconds", 0.0) + waits);
     Ok(())
+}
+
+/// The path of `mount` in the container and on the host, if its volume is a `hostPath`.
+fn host_mount(spec: Value<'_>, mount: Value<'_>) -> Option<(PathBuf, PathBuf)> {
+    let name = mount.get("name").text();
+    let volume = spec.get("volumes").items().find(|it| it.get("name").text() == name)?;
+    let host = Path::new(volume.get("hostPath").get("path").text()?);
+    let computed = mount.get("subPathExpr").1.map(|_| UNKNOWN);
+    let below = mount.get("subPath").text().or(computed).unwrap_or_default();
+    Some((mount.get("mountPath").text()?.into(), host.join(below)))
 }
 
 fn read_variables(container: Value<'_>, line: &mut StartLine) -> Result<Variables, String> {

@@ -50,8 +50,8 @@ pub fn find_flags(command: &[String], line: &mut StartLine) -> Result<(), String
         None => vec![command.to_vec()],
     };
     // Of several lines that name etcd, the one that starts it has the most flags.
-    let flags = commands.iter().filter_map(|words| flags_in(words)).max_by_key(|flags| flags.len());
-    let flags = flags.ok_or(
+    let found = commands.iter().filter_map(|words| split_at_etcd(words));
+    let (wrapper, flags) = found.max_by_key(|(_, flags)| flags.len()).ok_or(
         "its command does not run etcd itself; give --settings the configuration file or the \
          environment file that etcd gets, or check its flags with: ringbolt config check FLAGS",
     )?;
@@ -59,11 +59,40 @@ pub fn find_flags(command: &[String], line: &mut StartLine) -> Result<(), String
         return Err(format!("its command has more than {ENTRIES_MAX} arguments"));
     }
     line.flags = flags.to_vec();
+    read_wrapper(&command[..script.and(shell).unwrap_or(0)], line);
+    read_wrapper(wrapper, line);
     Ok(())
 }
 
-/// The words after etcd's program. Before them may be `exec`, `nice` or `docker run --name etcd`.
-fn flags_in(words: &[String]) -> Option<&[String]> {
+/// Takes the variables and the mounts in the words before etcd, as of `env` or `docker run`.
+fn read_wrapper(words: &[String], line: &mut StartLine) {
+    let previous = std::iter::once("").chain(words.iter().map(String::as_str));
+    for (previous, word) in previous.zip(words) {
+        let (option, value) = match word.split_once('=') {
+            Some(inline) if word.starts_with("--") => inline,
+            _ if word.starts_with("-e") => ("-e", word[2..].trim_start_matches('=')),
+            _ => (previous, word.as_str()),
+        };
+        if option == "--env-file" {
+            line.gaps.push(format!(
+                "the variables of --env-file were not checked; give a copy of {value} alone with \
+                 --settings"
+            ));
+        } else if let ("-v" | "--volume", [host, at, ..]) =
+            (option, &Vec::from_iter(value.split(':'))[..])
+        {
+            // Anything else is the name of a volume.
+            line.mounts
+                .push((at.into(), if host.starts_with('/') { *host } else { UNKNOWN }.into()));
+        } else if let Some((name, value)) = value.split_once('=').filter(|(it, _)| is_name(it)) {
+            line.environment.insert(name.to_owned(), value.to_owned());
+        }
+    }
+}
+
+/// The words before and after etcd's program. Before it may be `exec`, `nice` or
+/// `docker run --name etcd`.
+fn split_at_etcd(words: &[String]) -> Option<(&[String], &[String])> {
     let is_etcd = |at: &usize| {
         let before = words[..*at].last();
         let is_value =
@@ -74,12 +103,13 @@ fn flags_in(words: &[String]) -> Option<&[String]> {
             name == "etcd" || name == "ringbolt" || (*at == 0 && name.starts_with("etcd-"));
         is_named && !words[*at].contains('=') && (*at == 0 || (has_flags && !is_value))
     };
-    (0..words.len()).find(is_etcd).map(|at| &words[at + 1..])
+    (0..words.len()).find(is_etcd).map(|at| (&words[..at], &words[at + 1..]))
 }
 
 /// The simple commands of a script. What the script computes is not known.
 fn commands_of(script: &str, line: &mut StartLine) -> Result<Vec<Vec<String>>, String> {
     let mut computes = script.contains("ETCD_") && script.contains("export ");
+    computes |= script.split([' ', '\n', ';']).any(|word| word == "." || word == "source");
     let script = expand(script, |after| {
         let (reference, rest) = match after.chars().next()? {
             '{' => after[1..].split_once('}')?,

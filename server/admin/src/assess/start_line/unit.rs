@@ -23,7 +23,7 @@ struct Service {
 ///
 /// # Errors
 /// The unit does not run etcd, or a file that it needs cannot be read.
-pub fn read(units: &[File], mut given: Vec<File>, line: &mut StartLine) -> Result<(), String> {
+pub fn read(units: &[File], given: Vec<File>, line: &mut StartLine) -> Result<(), String> {
     let (mut service, first) = (Service::default(), &units[0].path);
     service.add(&units[0].text).map_err(|cause| at(first, &cause))?;
     for path in drop_ins(first).into_iter().filter(|path| !line.given.contains(path)) {
@@ -35,28 +35,49 @@ pub fn read(units: &[File], mut given: Vec<File>, line: &mut StartLine) -> Resul
         service.add(&unit.text).map_err(|cause| at(&unit.path, &cause))?;
     }
     line.environment = service.environment;
-    // Copies mean that the unit is from another machine, whose files are not the ones here.
-    let named: &[String] = if given.is_empty() { &service.environment_files } else { &[] };
-    for name in named {
-        let (path, is_optional) = (Path::new(name.trim_start_matches('-')), name.starts_with('-'));
-        match read_text(path) {
-            Ok(text) => {
-                given.push(File { path: path.into(), kind: super::Kind::Environment, text })
-            }
-            Err(error) if is_optional && error.kind() == ErrorKind::NotFound => {
-                line.gaps.push(missing(path, &error));
-                continue;
-            }
-            Err(error) => return Err(missing(path, &error)),
-        }
-        line.files.push(path.into());
-    }
-    for file in &given {
+    for file in environment_files(&service.environment_files, given, line)? {
         add_variables(&file.text, &mut line.environment).map_err(|cause| at(&file.path, &cause))?;
     }
     line.memory_limit_bytes = service.memory_max.into_iter().chain(service.memory_high).min();
     let command = command(&service.command, &line.environment).map_err(|it| at(first, &it))?;
     shell::find_flags(&command, line).map_err(|cause| at(first, &cause))
+}
+
+/// The files of `names`, in their order. A copy stands for the file of the same name, or else for
+/// one that cannot be read here. Any further copies come last.
+fn environment_files(
+    names: &[String],
+    mut copies: Vec<File>,
+    line: &mut StartLine,
+) -> Result<Vec<File>, String> {
+    let find = |name: &String| {
+        let (path, is_optional) = (Path::new(name.trim_start_matches('-')), name.starts_with('-'));
+        let same = copies.iter().position(|copy| copy.path.file_name() == path.file_name());
+        if let Some(index) = same {
+            return Ok(copies.remove(index));
+        }
+        let text = read_text(path).map_err(|error| {
+            (missing(path, &error), is_optional && error.kind() == ErrorKind::NotFound)
+        })?;
+        line.files.push(path.into());
+        Ok(File { path: path.into(), kind: super::Kind::Environment, text })
+    };
+    let found = Vec::from_iter(names.iter().map(find));
+    let required = found.iter().filter(|it| matches!(it, Err((_, false)))).count();
+    let (mut spare, mut copies) = (copies.len().saturating_sub(required), copies.into_iter());
+    let mut files = Vec::new();
+    for file in found {
+        match file {
+            Ok(file) => files.push(file),
+            Err((gap, true)) if spare == 0 => line.gaps.push(gap),
+            Err((error, is_optional)) => {
+                spare -= usize::from(is_optional);
+                files.push(copies.next().ok_or(error)?);
+            }
+        }
+    }
+    files.extend(copies);
+    Ok(files)
 }
 
 /// Fills `line` from environment files that come without their unit. Debian's unit passes
@@ -67,6 +88,10 @@ pub fn read(units: &[File], mut given: Vec<File>, line: &mut StartLine) -> Resul
 pub fn read_environment(files: &[File], line: &mut StartLine) -> Result<(), String> {
     for file in files {
         add_variables(&file.text, &mut line.environment).map_err(|cause| at(&file.path, &cause))?;
+    }
+    let others = line.environment.iter().filter(|(name, _)| *name != "DAEMON_ARGS");
+    for (name, _) in others.filter(|(_, value)| value.starts_with("--")) {
+        line.gaps.push(format!("the flags in {name} were not checked; give the unit too"));
     }
     shell::find_flags(&command("etcd $DAEMON_ARGS", &line.environment)?, line)
 }
