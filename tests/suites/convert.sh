@@ -554,7 +554,7 @@ part_refusals() {
     files "$WORK/m1" | cut -d' ' -f1 | diff "$WORK/names" - || fail "files appeared beside a running etcd"
     if ! is_quick; then # while etcd replaces its bbolt file, only the WAL is locked
         cp "$DATA/member/snap/db" "$WORK/db" && mv "$WORK/db" "$DATA/member/snap/db"
-        expect_failure '\.wal is locked: etcd' "$BIN" convert --dry-run --data-dir="$DATA"
+        expect_failure '\.wal is locked: etcd' convert 1 --dry-run
     fi
     kill_members 1
 
