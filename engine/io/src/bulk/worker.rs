@@ -10,6 +10,7 @@
 
 use std::future::Future;
 use std::io;
+use std::os::fd::{AsFd, AsRawFd};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::mpsc::{SendError, SyncSender, sync_channel};
@@ -78,7 +79,15 @@ fn run_glommio_thread(job: Job) {
 /// ignored here; it surfaces when the job opens the file.
 fn glommio_supports(target: &Path) -> bool {
     let opened = OpenFile::open(&temporary_path(target), Blocking::CREATE);
-    opened.is_ok_and(|(file, _)| file.is_direct() && glommio_finds_device(&file))
+    opened.is_ok_and(|(file, _)| {
+        file.is_direct() && glommio_finds_device(&file) && stable_path(&file).exists()
+    })
+}
+
+/// A path that leads to `file` even if its directory is moved. glommio looks a path up a second
+/// time after opening it, and panics if it is gone by then.
+fn stable_path(file: &OpenFile) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_fd().as_raw_fd()).into()
 }
 
 /// glommio assumes that a file's disk is the device with minor number 0. It panics if that device
@@ -331,10 +340,9 @@ impl SequentialFile for Dma {
         // Open write-only. glommio probes with a read whether the device supports polled
         // completions. On an empty file that probe always succeeds, and every write would then
         // busy-poll a core.
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).mode(0o600);
-        let file = options.dma_open(path).await.map_err(to_io_error)?;
-        Ok(Dma { file })
+        let created = Blocking::create(path).await?.file;
+        let opened = OpenOptions::new().write(true).dma_open(stable_path(&created)).await;
+        Ok(Dma { file: opened.map_err(to_io_error)? })
     }
 
     async fn write(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
