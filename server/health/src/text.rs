@@ -2,8 +2,9 @@
 
 use ringbolt_connect::quantity::size_text;
 use ringbolt_connect::text::printable;
-use textwrap::Options;
 use textwrap::WordSplitter::NoHyphenation;
+use textwrap::core::Word;
+use textwrap::{Options, WordSeparator};
 
 use crate::{Member, Verdict, View};
 
@@ -110,7 +111,19 @@ fn wrap_within(paragraph: &str, first: &str, rest: &str, columns: usize) -> Stri
     let words = Vec::from_iter(paragraph.split_ascii_whitespace().map(printable));
     // Break only between words, so that a flag or a URL can be copied.
     let options = Options::new(columns).break_words(false).word_splitter(NoHyphenation);
+    let options = options.word_separator(WordSeparator::Custom(words_and_commands));
     textwrap::fill(&words.join(" "), options.initial_indent(first).subsequent_indent(rest)) + "\n"
+}
+
+/// Splits at spaces, except between backticks. A command that is pasted with a line break runs as
+/// two, and the second would lack the variable that names its endpoint.
+fn words_and_commands(line: &str) -> Box<dyn Iterator<Item = Word<'_>> + '_> {
+    let mut is_in_command = false;
+    let ends_word = move |letter| {
+        is_in_command ^= letter == '`';
+        letter == ' ' && !is_in_command
+    };
+    Box::new(line.split_inclusive(ends_word).map(Word::from))
 }
 
 /// Splits an error of the form "cause; next step", and makes a sentence of the next step.
@@ -120,4 +133,19 @@ pub fn cause_and_next_step(error: &str) -> (&str, String) {
     let mut letters = next_step.chars();
     let first = letters.next().map(|letter| letter.to_ascii_uppercase());
     (cause, first.into_iter().chain(letters).chain(['.']).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_is_never_broken_across_lines() {
+        let command = "`ETCDCTL_ENDPOINTS=192.0.2.1:3379 etcdctl compaction --physical 84`";
+        for columns in 1..COLUMNS {
+            let text = wrap_within(&format!("First run {command}, and go on."), "", "  ", columns);
+            assert!(text.contains(command), "{text}");
+            assert!(columns > 80 || text.lines().count() > 1, "{text}");
+        }
+    }
 }
