@@ -99,8 +99,8 @@ impl Health {
         self.is_needed.get()
     }
 
-    /// Derives `is_stuck` and `lacks_disks` for a voter. If voters are merely missing, Raft's own check of the
-    /// quorum decides, because a connection may be back in a moment.
+    /// Derives `is_stuck` and `lacks_disks` for a voter. If voters are merely missing, Raft's own
+    /// check of the quorum decides, because a connection may be back in a moment.
     pub(super) fn note_disks(&self, ready: &[Voter], voters_count: usize) {
         let lack_quorum = |room: Room| {
             let disks = ready.iter().map(|voter| voter.disk).chain([self.told()]);
@@ -108,7 +108,7 @@ impl Health {
             working <= ready.len() && working <= voters_count / 2
         };
         self.is_stuck.set(lack_quorum(Room::Exhausted));
-        self.lacks_disks.set(lack_quorum(Room::Awaited));
+        self.lacks_disks.set(ready.len() >= voters_count / 2 && lack_quorum(Room::Awaited));
     }
 
     /// Whether hung or full disks leave no quorum that can store a write which adds data.

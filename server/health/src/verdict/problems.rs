@@ -114,11 +114,13 @@ pub fn of(member: &Member) -> Vec<Cause> {
 }
 
 /// The cause for full or hung disks that leave no quorum. Each member learns of them from its
-/// peers, so this is known even if the members with those disks cannot be asked.
+/// peers, so this is known even if the members with those disks cannot be asked. A follower may not
+/// hear from all peers, so it is believed only about its own calls.
 pub fn of_quorum(view: &View) -> Option<Cause> {
     let cause = "Too many voters have a full or hung disk, so no quorum can store a write.";
     let next = "Check the disk of each member. Free space there, or delete keys and compact.";
-    let is_reported = view.members.iter().any(|member| reports(member, "quorum_lacks_disks"));
+    let mut believed = view.members.iter().filter(|it| it.is_leader || view.witness == Some(it.id));
+    let is_reported = believed.any(|member| reports(member, "quorum_lacks_disks"));
     is_reported.then(|| Cause::new(Severity::Problem, "disk", cause.to_owned(), next))
 }
 

@@ -478,6 +478,8 @@ fn a_cluster_with_a_quorum_is_at_worst_degraded() {
         (|it| it.report(3, "disk_stalled"), Degraded, "ok, ok, disk hangs", "cluster serves"),
         (two_disks_hang, Degraded, "disk hangs, disk hangs, ok", "but writes fail"),
         (|it| it.report(2, "disk_full"), Degraded, "ok, disk full, ok", "m2 has a full disk"),
+        (|it| it.report(1, "quorum_lacks_disks"), Degraded, "ok, ok, ok", "but writes fail"),
+        (|it| it.report(3, "quorum_lacks_disks"), Healthy, "ok, ok, ok", "all 3 voters run"),
         (|it| it.report(2, "recovering"), Degraded, "ok, recovering, ok", "does not vote"),
         (|it| it.fill(1, 0.8), Healthy, "nearly full, ok, ok", "used 80 % of its memory"),
         (|it| it.fill(1, 1.0), Degraded, "full, ok, ok", "give the member more memory"),
