@@ -60,7 +60,7 @@ impl Options {
         let Some(least) = self.min_rate else { return Ok(()) };
         let default = Workload::parse(GATE_WORKLOAD).ok();
         let offered = workload.or(default.as_ref()).and_then(Workload::offered_rate);
-        let Some(offered) = offered.filter(|offered| *offered < least) else { return Ok(()) };
+        let Some(offered) = offered.filter(|offered| *offered <= least) else { return Ok(()) };
         // A run also lasts until its last response, so it ends a little below the offered rate.
         let rate = least.saturating_add(least.div_ceil(4));
         let advice = match workload {

@@ -85,12 +85,12 @@ fn a_limit_needs_a_unit_and_must_be_within_reach() {
         ("--max-p50 0.5", "give a unit"),
         ("--min-rate 5000", "only 2000 requests a second; append"),
         ("--min-rate 5000", ": put --rate 6250 --duration 500ms"),
-        ("--min-rate 101 range k --rate 100", "raise --rate to 127"),
+        ("--min-rate 100 range k --rate 100", "raise --rate to 125"),
     ] {
         let message = try_parse(line).err().expect("refused").to_string();
         assert!(message.contains(advice), "{line}: {message}");
     }
-    for workload in ["put --rate 5000", "put", "put --rate 9 --sweep", "watch --rate 9"] {
+    for workload in ["put --rate 6250", "put", "put --rate 9 --sweep", "watch --rate 9"] {
         assert!(try_parse(&format!("--min-rate 5000 {workload}")).is_ok(), "{workload}");
     }
 }
