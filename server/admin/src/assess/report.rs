@@ -17,7 +17,7 @@ use super::{Store, release};
 /// The oldest etcd whose files can be converted.
 const RELEASE_MIN: (u32, u32) = (3, 4);
 /// Where RKE2 and k3s keep the files of their etcd.
-const RANCHER: &str = "/var/lib/rancher";
+const RANCHER: [&str; 2] = ["/var/lib/rancher/rke2", "/var/lib/rancher/k3s"];
 
 /// The whole assessment.
 #[derive(Serialize)]
@@ -229,9 +229,9 @@ fn rancher(store: &Store, settings: Option<&(Review, StartLine)>) -> Option<Stri
         paths.extend(review.config.iter().flat_map(|it| it.file.as_deref()));
         paths.extend(review.config.iter().map(|it| it.data_dir.as_path()));
     }
-    paths.iter().any(|path| path.starts_with(RANCHER)).then(|| {
+    RANCHER.iter().find(|root| paths.iter().any(|path| path.starts_with(root))).map(|root| {
         format!(
-            "this etcd has files under {RANCHER}, and RKE2 and k3s cannot work with a converted \
+            "this etcd has files under {root}, and RKE2 and k3s cannot work with a converted \
              directory; instead, restore a snapshot into an external Ringbolt with `ringbolt \
              snapshot restore`, as \"Ways to move\" in the manual describes"
         )

@@ -27,8 +27,9 @@ use ringbolt_server::config::yaml_document::{Content, Document};
 /// valid as a name, as a host and in a path. Source: RFC 5737.
 pub const UNKNOWN: &str = "192.0.2.254";
 
-const NO_SETTING: &str = "no setting of etcd was found; give --settings etcd's own manifest, unit, \
-    environment file or configuration file, or check its flags with: ringbolt config check FLAGS";
+const NO_SETTING: &str = "no setting of etcd was found; give --settings etcd's own manifest, its \
+    configuration file, or its unit together with any environment file, or check its flags with: \
+    ringbolt config check FLAGS";
 
 type Variables = BTreeMap<String, String>;
 
