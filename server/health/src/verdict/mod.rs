@@ -369,8 +369,8 @@ fn broken_links(view: &View, quorum: Quorum) -> Vec<Cause> {
             let pair = (one.id.min(other.id), one.id.max(other.id));
             if !is_connected(&one.metrics, other.id) && pairs.insert(pair) {
                 let cause = format!("{} has no connection to {}.", one.label(), other.label());
-                let next = "Check the network between the members, and their peer URLs and \
-                    certificates.";
+                let next = "If one of them has just started, ask again. Otherwise check the \
+                    network between the members, and their peer URLs and certificates.";
                 causes.push(Cause::new(severity, "peers", cause, next));
             }
         }
