@@ -2,13 +2,12 @@
 
 use ringbolt_client::sizing::MIB;
 use ringbolt_connect::quantity::size_text;
+use ringbolt_health::text::wrap;
 use ringbolt_server::config::secret::hide_in_urls;
 
 use super::Store;
 use super::report::{Figures, Method, Remark, Report, Seconds, Settings, Verdict};
 use crate::text::printable;
-
-const COLUMNS: usize = 100;
 
 /// The text, with a line break at its end.
 pub fn render(report: &Report) -> String {
@@ -150,13 +149,7 @@ fn list(items: &[String]) -> String {
 }
 
 fn line(text: &str, bullet: &str) -> String {
-    let indent = " ".repeat(bullet.len());
-    let options = textwrap::Options::new(COLUMNS)
-        .initial_indent(bullet)
-        .subsequent_indent(&indent)
-        .break_words(false)
-        .word_splitter(textwrap::WordSplitter::NoHyphenation);
-    textwrap::fill(&shown(text), options) + "\n"
+    wrap(&shown(text), bullet, &" ".repeat(bullet.len()))
 }
 
 fn shown(text: &str) -> String {
