@@ -136,11 +136,21 @@ fn lowest_memory_limit(groups: &ProcessCGroups, text: impl Fn(&str) -> String) -
     memory_limit_files(groups).iter().filter_map(|path| text(path).trim().parse().ok()).min()
 }
 
+fn physical_memory_bytes() -> Option<u64> {
+    meminfo_bytes("MemTotal:")
+}
+
+/// The memory that the machine can give to processes without swapping.
+#[must_use]
+pub fn available_memory_bytes() -> Option<u64> {
+    meminfo_bytes("MemAvailable:")
+}
+
 /// procfs would refuse the shorter `/proc/meminfo` of a sandbox such as gVisor, and `sysinfo(2)`
 /// ignores the file that LXCFS mounts over it.
-fn physical_memory_bytes() -> Option<u64> {
+fn meminfo_bytes(label: &str) -> Option<u64> {
     let text = fs::read_to_string("/proc/meminfo").ok()?;
-    let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
+    let line = text.lines().find_map(|line| line.strip_prefix(label))?;
     let kilobytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
     kilobytes.checked_mul(1024)
 }

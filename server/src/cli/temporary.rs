@@ -15,12 +15,7 @@ pub fn free_bytes(file: &File) -> Option<u64> {
 /// or what the process has left of its control group's limit. `None` if neither can be read.
 #[must_use]
 pub fn free_memory_bytes() -> Option<u64> {
-    let available = || {
-        let text = std::fs::read_to_string("/proc/meminfo").ok()?;
-        let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
-        line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
-    };
     let used = process::anonymous_memory_bytes();
     let unused = process::memory_bytes().map(|limit| limit.saturating_sub(used));
-    available().into_iter().chain(unused).min()
+    process::available_memory_bytes().into_iter().chain(unused).min()
 }
