@@ -586,6 +586,3 @@ pub const TOP_EXACT_CALLS_PER_SECOND: u64 = 500;
 pub const TOP_SAMPLED_ONE_IN: u64 = 32;
 /// `Activity/Top` counts the watchers of this many watched key ranges before it yields.
 pub const TOP_GROUPS_PER_STEP: usize = 500;
-
-/// The log and the metrics warn once this fraction of the quota, the memory or the disk is used.
-pub const NEARLY_FULL_RATIO: f64 = 0.8;

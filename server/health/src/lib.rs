@@ -29,6 +29,6 @@ mod witness;
 pub use call::Call;
 pub use client::Client;
 pub use observer::{Observer, PATIENCE_DEFAULT};
-pub use verdict::{Cause, Severity, State, Verdict};
+pub use verdict::{Cause, NEARLY_FULL_RATIO, Severity, State, Verdict};
 pub use view::{Member, Presence, View};
 pub use witness::Witness;

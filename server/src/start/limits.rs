@@ -82,7 +82,7 @@ pub const BIND_PAUSE: Duration = Duration::from_millis(10);
 /// The shortest time between two log lines about callers that one Unix socket rejects.
 pub const REJECTION_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The log warns each time the used fraction of a resource rises to one of these ratios.
-pub const FULLNESS_WARNING_RATIOS: [f64; 2] = [crate::limits::NEARLY_FULL_RATIO, 0.95];
+pub const FULLNESS_WARNING_RATIOS: [f64; 2] = [ringbolt_health::NEARLY_FULL_RATIO, 0.95];
 /// How often the used fraction of each resource is compared with [`FULLNESS_WARNING_RATIOS`].
 pub const FULLNESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the used fraction of a resource must stay below all [`FULLNESS_WARNING_RATIOS`] before

@@ -3,8 +3,9 @@
 use super::{Cause, Severity};
 use crate::view::{Member, View};
 
-/// The fullness from which the alerts and the log warn, too.
-const NEARLY_FULL_RATIO: f64 = 0.8;
+/// The verdict, the log and the metrics warn once this fraction of the quota, the memory or the
+/// disk is used.
+pub const NEARLY_FULL_RATIO: f64 = 0.8;
 /// A large write can raise NOSPACE well below the quota. Below this fullness, a lack of space is
 /// taken to be over even if there is history left to compact.
 const ROOMY_RATIO: f64 = 0.5;

@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 
 use serde::Serialize;
 
+pub use self::capacity::NEARLY_FULL_RATIO;
 use crate::metrics::id_label;
 use crate::probe::FailureKind;
 use crate::text::cause_and_next_step;

@@ -6,9 +6,9 @@
 use ringbolt_engine::Reason;
 use ringbolt_engine::peer::PeerStatus;
 use ringbolt_engine::replica::{Replica, Resource, Status};
+use ringbolt_health::NEARLY_FULL_RATIO;
 
 use super::text::{Exposition, Kind, float};
-use crate::limits::NEARLY_FULL_RATIO;
 
 const HELP: &str = "1 while the member has this problem. A critical one keeps it from serving some \
                     calls, and a warning does not.";
