@@ -79,8 +79,8 @@ impl Plan {
     }
 
     fn combine(&mut self, options: &Options) {
-        let (transports, products) = (options.transports(), self.programs.iter().map(|it| it.0));
-        let products: Vec<Product> = products.collect();
+        let transports = options.transports();
+        let products: Vec<Product> = self.programs.iter().map(|it| it.0).collect();
         for members in distinct(options.members.clone()) {
             for fsync in distinct(options.fsync.clone()) {
                 for &transport in &transports {

@@ -119,10 +119,10 @@ impl Gate {
         let mut checks: Vec<Check> = all.iter().filter_map(failed_runs).collect();
         // The figures of a comparison with a failed run mean little, and it fails in any case.
         let is_intact = checks.is_empty();
+        let rows = judged_rows(document, &all);
         for series in all.iter().filter(|_| is_intact) {
             let baseline = all.iter().find(|other| Some(other.server) == series.baseline());
             if let Some(baseline) = baseline {
-                let rows = judged_rows(document, &all);
                 let check = |row: &&Row| regression(rule, [baseline, series], &row.measure, &names);
                 checks.extend(rows.iter().map(check));
             }

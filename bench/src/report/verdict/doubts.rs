@@ -2,7 +2,7 @@
 
 use crate::report::document::{Document, Run};
 use crate::report::model::{CLIENT_LATE, CLIENT_SATURATED, IDLE_CPU, ONLY_MISSES, SOME_MISSES};
-use crate::report::names::Names;
+use crate::report::names::{self, Names};
 use crate::report::rounds::Series;
 use crate::report::{jobs, text};
 
@@ -87,9 +87,9 @@ fn failed_requests(run: &Run) -> u64 {
     run.operations.iter().take(count).map(|it| it.errors).fold(0, u64::saturating_add)
 }
 
-/// Release 0.5.0 could start Ringbolt through a link called etcd, and name it so in a report.
+/// Returns true if a saved run names its server etcd, although that server was Ringbolt.
 fn is_misnamed(run: &Run) -> bool {
-    run.server.split(", ").next() == Some("etcd")
+    names::build(&run.server) == "etcd"
         && run.version.as_ref().is_some_and(|version| version.starts_with("Ringbolt"))
 }
 
