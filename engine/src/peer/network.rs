@@ -292,8 +292,8 @@ impl Network {
                         pause = PEER_REDIAL_MIN;
                     }
                 }
-                // A dial that has hung was pause enough. A peer that comes back without its data
-                // waits only for `PEER_REDIAL_MAX`.
+                // After a timeout, dial again at once. A peer that restarts without its data waits
+                // only briefly for this dial before it serves.
                 Err(_) if self.io.now().since(began) >= PEER_CONNECT_TIMEOUT => continue,
                 Err(_) => {}
             }

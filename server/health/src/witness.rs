@@ -66,7 +66,8 @@ impl Witness {
     }
 
     fn view(&mut self, metrics: &str, now: Instant) -> View {
-        // This runs on a thread that serves clients, and no verdict reads these nine lines in ten.
+        // This runs on a thread that serves clients, so skip the gRPC counters and the histogram
+        // buckets. They are most of the text, and no verdict reads them.
         let is_read = |line: &&str| {
             let name = line.split_once('{').map_or(*line, |(name, _)| name);
             !name.starts_with("grpc_") && !name.ends_with("_bucket")

@@ -121,8 +121,8 @@ impl Supervisor {
                     if !options.command.is_empty() {
                         return self.run_command(&options.command, &tcp.unwrap_or(socket));
                     }
-                    // A parent that ended before this process could look at it has left only this
-                    // sign: nobody reads the endpoint.
+                    // If the parent ended before this process began to watch it, the only sign is
+                    // that printing the endpoint fails on the closed pipe.
                     let announced = announce(&socket, tcp.as_deref(), options);
                     if options.ends_with_parent && announced.is_err() {
                         return Ending::Code(0);

@@ -35,6 +35,7 @@ pub(in crate::replica) struct Health {
     is_needed: Cell<bool>,
     /// Whether hung or exhausted disks leave no quorum that can store an entry.
     is_stuck: Cell<bool>,
+    /// Like `is_stuck`, but it also counts a disk on which writes still wait for space.
     lacks_disks: Cell<bool>,
     /// The commit index at the previous tick.
     commit: Cell<u64>,

@@ -43,7 +43,7 @@ pub enum Severity {
     Problem,
     /// All calls are served, but something needs attention.
     Warning,
-    /// Nothing is wrong yet, but somebody has to act before long.
+    /// Nothing is wrong yet, but the operator has to act before long.
     Caution,
     /// A limit of this view, or a fact that is worth knowing.
     Note,

@@ -1,5 +1,5 @@
-//! The causes for a change that somebody has begun and not finished: a new member that is still a
-//! learner, and a move from etcd.
+//! The causes for a change that an operator has begun and not finished: a new member that is still
+//! a learner, and a move from etcd.
 
 use super::{Cause, Severity, voters};
 use crate::metrics::whole;
