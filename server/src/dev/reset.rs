@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 
 use ringbolt_engine::replica::Replica;
 use ringbolt_engine::{Error, Reason};
-use ringbolt_io::{Io, TaskHandle, error_text, mailbox};
+use ringbolt_io::{Io, TaskHandle, error_text, mailbox, shell_word};
 use rustix::net::sockopt::socket_peercred;
 use rustix::process::{Uid, geteuid};
 
@@ -35,8 +35,8 @@ use crate::config::secret::hide_in_urls;
 const REQUEST: &[u8; 6] = b"reset\n";
 
 type Response = Result<Reset, String>;
-/// A request to the shard is the channel for its response.
-type Requests = mailbox::Sender<mpsc::SyncSender<Response>>;
+/// A request to the shard is the endpoint that was named, and the channel for the response.
+type Requests = mailbox::Sender<(String, mpsc::SyncSender<Response>)>;
 
 /// Runs the command. It prints the revision at which the store is reset.
 pub fn run(endpoint: Option<&str>) -> ExitCode {
@@ -118,9 +118,10 @@ impl Control {
         assert!(self.requests.set(requests).is_ok(), "the store has one keyspace");
         let mut baseline = std::mem::take(&mut *self.baseline.lock().expect("it is locked once"));
         io.spawn("reset", async move {
-            while let Some(respond) = inbox.receive().await {
+            while let Some((endpoint, respond)) = inbox.receive().await {
                 let reset = baseline.restore(&replica).await;
-                let _has_room = respond.try_send(reset.map_err(|error| explain(&error, &replica)));
+                let response = reset.map_err(|error| explain(&error, &replica, &endpoint));
+                let _has_room = respond.try_send(response);
             }
         })
     }
@@ -130,10 +131,11 @@ impl Control {
         let address = control_address(endpoint).ok_or(io::ErrorKind::InvalidInput)?;
         let listener = UnixListener::bind_addr(&address)?;
         let requests = self.requests.get().expect("a ready store has its task").clone();
+        let endpoint = endpoint.to_owned();
         let serve = move || {
             for caller in listener.incoming() {
                 match caller {
-                    Ok(caller) => drop(respond(caller, &requests)),
+                    Ok(caller) => drop(respond(caller, &endpoint, &requests)),
                     Err(_out_of_descriptors) => std::thread::sleep(CONTROL_RETRY_INTERVAL),
                 }
             }
@@ -142,7 +144,7 @@ impl Control {
     }
 }
 
-fn respond(mut caller: UnixStream, requests: &Requests) -> io::Result<()> {
+fn respond(mut caller: UnixStream, endpoint: &str, requests: &Requests) -> io::Result<()> {
     if !peer_user(&caller).is_some_and(|user| may_reset(user, geteuid())) {
         return Ok(());
     }
@@ -151,7 +153,7 @@ fn respond(mut caller: UnixStream, requests: &Requests) -> io::Result<()> {
     caller.read_exact(&mut request)?;
     let (respond, response) = mpsc::sync_channel(1);
     if request == *REQUEST
-        && requests.try_send(respond).is_ok()
+        && requests.try_send((endpoint.to_owned(), respond)).is_ok()
         && let Ok(response) = response.recv()
     {
         caller.write_all((serde_json::to_string(&response)? + "\n").as_bytes())?;
@@ -159,16 +161,19 @@ fn respond(mut caller: UnixStream, requests: &Requests) -> io::Result<()> {
     Ok(())
 }
 
-fn explain(error: &Error, replica: &Replica) -> String {
+fn explain(error: &Error, replica: &Replica, endpoint: &str) -> String {
+    // Without the endpoint, a pasted command could compact another store. etcdctl refuses the flag
+    // if the variable is set, as it often is here.
+    let etcdctl = format!("ETCDCTL_ENDPOINTS={} etcdctl", shell_word(endpoint));
     let step = match error {
         Error::Refuse(Reason::NoSpace) => format!(
-            "run `etcdctl compact --physical {}` and `etcdctl alarm disarm`, and reset again",
+            "run `{etcdctl} compact --physical {}` and `{etcdctl} alarm disarm`, and reset again",
             replica.state().mvcc.revision()
         ),
         Error::Refuse(Reason::RequestTooLarge) => {
             "start ringbolt dev with a --max-request-bytes above the largest value".to_owned()
         }
-        Error::Refuse(Reason::Corrupt) => "run `etcdctl alarm disarm`, and reset again".to_owned(),
+        Error::Refuse(Reason::Corrupt) => format!("run `{etcdctl} alarm disarm`, and reset again"),
         _ => "reset again".to_owned(),
     };
     format!("the reset is incomplete: {}; {step}", crate::rpc::error::status(error).message)

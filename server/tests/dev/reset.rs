@@ -228,6 +228,8 @@ fn a_full_store_says_how_to_reset_it() {
     assert!((0..5).any(|n| dev.try_call::<()>(Name::Put, &large(n)).is_err()));
     let error = String::from_utf8(run(&dir, &["reset", &dev.endpoint]).stderr).unwrap();
     assert!(error.contains(&format!("compact --physical {}`", dev.revision())), "{error}");
+    let etcdctl = format!("`ETCDCTL_ENDPOINTS={} etcdctl ", dev.endpoint);
+    assert_eq!(error.matches(&etcdctl).count(), 2, "{error}");
     dev.compact();
     let member = dev.range().header.unwrap().member_id;
     dev.call::<AlarmResponse>(Name::Alarm, &alarm(AlarmAction::Deactivate, member));
