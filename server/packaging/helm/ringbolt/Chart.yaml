@@ -2,6 +2,6 @@ apiVersion: v2
 name: ringbolt
 description: A key-value server that speaks the etcd v3 API, with continuous backups
 type: application
-version: 0.5.0
+version: 0.6.0
 # The tag of the image: etcd's version, then Ringbolt's.
-appVersion: 3.7.3-ringbolt.0.5.0
+appVersion: 3.7.3-ringbolt.0.6.0
