@@ -12,6 +12,7 @@ env:
   RELEASE_TAG: ${{ github.ref_name }}
   IMAGE_REPOSITORY: ${{ vars.IMAGE_REPOSITORY }}
   MAINTAINER_EMAIL: ${{ vars.MAINTAINER_EMAIL }}
+  SOURCE_URL: ${{ github.server_url }}/${{ github.repository }}
   # The checkout belongs to the runner's user, and git would refuse it to the container's root.
   GIT_CONFIG_COUNT: 1
   GIT_CONFIG_KEY_0: safe.directory
@@ -43,7 +44,7 @@ jobs:
       - run: apt-get update && apt-get install -y --no-install-recommends libc6 libc6-dev
       # The servers of the training use direct I/O only on the runner's own file system.
       - run: GUIDED=1 TMPDIR=$RUNNER_TEMP ./x package
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.arch }}
           path: target/package
@@ -61,11 +62,11 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           path: target/parts
       - run: RELEASE_PARTS=target/parts ./x package
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: release
           path: target/package
@@ -79,8 +80,9 @@ jobs:
     timeout-minutes: 15
     permissions:
       contents: write
+      packages: write
     steps:
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: release
           path: release
@@ -88,9 +90,11 @@ jobs:
       - name: Push the image
         if: vars.IMAGE_REPOSITORY != ''
         env:
-          REGISTRY_USER: ${{ secrets.REGISTRY_USER }}
-          REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
+          # The job's token can write to the repository, so no other registry may get it.
+          REGISTRY_USER: ${{ vars.REGISTRY_IS_GITHUB == 'true' && github.actor || secrets.REGISTRY_USER }}
+          REGISTRY_PASSWORD: ${{ vars.REGISTRY_IS_GITHUB == 'true' && github.token || secrets.REGISTRY_PASSWORD }}
         run: |
+          : "${REGISTRY_PASSWORD:?set this secret, or set the variable REGISTRY_IS_GITHUB to true}"
           index=release/ringbolt-${RELEASE_TAG#v}-index.oci.tar
           name=$(tar -xOf "$index" index.json | jq -er '.manifests[0].annotations["org.opencontainers.image.ref.name"]')
           skopeo login --username "$REGISTRY_USER" --password-stdin "${name%%/*}" <<<"$REGISTRY_PASSWORD"

@@ -56,7 +56,7 @@ jobs:
       - uses: ./.github/toolchains
       - uses: actions/setup-java@v5
         with: {distribution: temurin, java-version: 25}
-      - uses: stCarolas/setup-maven@v5
+      - uses: stCarolas/setup-maven@v5.1
         with: {maven-version: 3.10.3}
       - run: .ci/scheduled "$GROUP_NAME"
         # A step that times out leaves time to upload the logs.
@@ -67,7 +67,7 @@ jobs:
           GIT_CONFIG_COUNT: 1
           GIT_CONFIG_KEY_0: safe.directory
           GIT_CONFIG_VALUE_0: "*"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         if: ${{ !cancelled() }}
         with:
           name: ${{ matrix.group }}

@@ -7,6 +7,7 @@
 #   OUT_DIR           folder for the results (default: target/package)
 #   MAINTAINER_EMAIL  address in the .deb (default: git's user.email, else the last commit's)
 #   IMAGE_REPOSITORY  the image is named IMAGE_REPOSITORY/etcd (default: localhost/ringbolt)
+#   SOURCE_URL        the repository's address, which links the image to it (default: none)
 #   LIBRARY_LICENSES  folder with the licences of glibc and libgcc, on a system without dpkg
 #   GZIP_LEVEL        from 1, the fastest, to 9 (default: 6)
 #   PACKAGE_ARCH      x86_64 or aarch64 (default: this machine's); see target.sh
@@ -292,6 +293,8 @@ build_packages() { # fills RESULTS
 IMAGE_REPOSITORY=${IMAGE_REPOSITORY:-localhost/ringbolt}
 [[ $IMAGE_REPOSITORY =~ ^[a-z0-9]([a-z0-9._-]*[a-z0-9])?(:[0-9]+)?(/[a-z0-9]([a-z0-9._-]*[a-z0-9])?)*$ ]] ||
     die "IMAGE_REPOSITORY is '$IMAGE_REPOSITORY'; use HOST[:PORT][/PATH], in lower case"
+[[ -z ${SOURCE_URL:-} || $SOURCE_URL =~ ^https?://[A-Za-z0-9._~:/%+-]+$ ]] ||
+    die "SOURCE_URL is no plain address; use https://HOST/PATH, without a login"
 GZIP_LEVEL=${GZIP_LEVEL:-6}
 [[ $GZIP_LEVEL == [1-9] ]] || die "GZIP_LEVEL is '$GZIP_LEVEL'; use 1 to 9"
 GUIDED=${GUIDED:-0}

@@ -6,6 +6,7 @@
 # Docker needs unless it uses containerd's image store. The same input gives the same bytes.
 #
 #   IMAGE_NAME, VERSION, OCI_ARCH, SOURCE_DATE_EPOCH   what the image says about itself
+#   SOURCE_URL         the address of its repository (default: none)
 #   ETCD_TOOLS         a folder that etcd-tools.sh has filled (default: no etcdctl and no etcdutl)
 #   GZIP_LEVEL         for the layer (default: 6)
 #   LINKER             the C compiler that linked the server; it finds the shared libraries
@@ -99,7 +100,8 @@ add_licences() {
 
 # As in etcd's image there is no entry point, so a pod's command and `docker run` can name `etcd`.
 image_config() { # image_config HASH_OF_THE_UNCOMPRESSED_LAYER
-    local created
+    local created source=''
+    [ -z "${SOURCE_URL:-}" ] || source="\"org.opencontainers.image.source\": \"$SOURCE_URL\", "
     created=$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)
     cat <<JSON
 {
@@ -112,7 +114,7 @@ image_config() { # image_config HASH_OF_THE_UNCOMPRESSED_LAYER
     "WorkingDir": "/var/lib/etcd",
     "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}},
     "Labels": {
-      "org.opencontainers.image.title": "Ringbolt",
+      $source"org.opencontainers.image.title": "Ringbolt",
       "org.opencontainers.image.version": "$VERSION"
     }
   },

@@ -11,6 +11,7 @@ PACKAGES=$1 PARTS=$WORK/parts OUT=$WORK/release
 VERSION=$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml)
 TAG=$(sed -n 's/^appVersion: //p' server/packaging/helm/ringbolt/Chart.yaml)
 REPOSITORY=registry.example.org:5000/team
+export SOURCE_URL=https://example.org/team/ringbolt
 INDEX=$OUT/ringbolt-$VERSION-index.oci.tar
 declare -A OCI_ARCH_OF=([x86_64]=amd64 [aarch64]=arm64)
 
@@ -50,7 +51,8 @@ check_index() {
     expect_json "$index" '[.manifests[].platform | .os + "/" + .architecture] == ["linux/amd64", "linux/arm64"]'
     for arch in amd64 arm64; do
         manifest=$(blob "$index" ".manifests[] | select(.platform.architecture == \"$arch\")")
-        expect_json "$(blob "$manifest" .config)" --arg arch $arch '.architecture == $arch'
+        expect_json "$(blob "$manifest" .config)" --arg arch $arch \
+            '.architecture == $arch and .config.Labels["org.opencontainers.image.source"] == env.SOURCE_URL'
         blob "$manifest" '.layers[0]' >/dev/null
     done
 }
@@ -69,6 +71,7 @@ check_refusals() {
     fails_with "Cargo.toml has version $VERSION" package RELEASE_TAG="v$VERSION.1" BIN_DIR="$WORK/none"
     fails_with 'needs RELEASE_TAG' assemble RELEASE_TAG=
     fails_with 'use the same IMAGE_REPOSITORY' assemble IMAGE_REPOSITORY=
+    fails_with 'without a login' assemble SOURCE_URL=https://user:secret@example.org/ringbolt
     echo damage >>"$static"
     fails_with 'does not match the SHA256SUMS' assemble
     rm "$static"
