@@ -9,7 +9,7 @@ source tests/lib/releases.sh
 source tests/lib/guest/driver.sh
 
 ALL_PARTS=(containers service upgrade move)
-declare -A COMMIT_OF=([0.1.0]=0ca2a47 [0.2.0]=5cf7235 [0.3.0]=adc0632 [0.4.0]=0016f2f)
+declare -A COMMIT_OF=([0.1.0]=0ca2a47 [0.2.0]=5cf7235 [0.3.0]=adc0632 [0.4.0]=0016f2f [0.5.0]=bc0564b)
 
 run_steps() { # run_steps PART STEP...
     local step
@@ -42,7 +42,7 @@ check_move() {
 
 check_upgrade() {
     send_to_guest /root "$WORK"/ringbolt_*.deb
-    run_steps upgrade upgrade_from_0.{1,2,3,4}.0 \
+    run_steps upgrade upgrade_from_0.{1,2,3,4,5}.0 abandon_the_upgrade \
         upgrade_after_conversion_by_0.4.0 undo_conversion_by_0.4.0 \
         upgrade_without_quorum regain_quorum upgrade_after_old_move adopt_usual_paths
 }

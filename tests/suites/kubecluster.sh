@@ -2,22 +2,25 @@
 # Whole kubeadm clusters with the image as their etcd, in Debian 12 guests under qemu, by the manual's
 # own blocks. Each part has its own cluster, and the steps are in tests/suites/kubecluster/cluster.
 #   kubecluster.sh [PART...]
-#       new     begins on Ringbolt: a Deployment, a reboot, a snapshot and its restore; then the Helm chart
+#       new     begins on Ringbolt: a Deployment, a reboot, a snapshot and its restore; then the Helm chart,
+#               and its upgrade from 0.5.0
 #       moved   begins on etcd and moves in: an upgrade, a rollback, a restore; a second node joins and is reset
 # PACKAGES names a folder with packages that are already built, and BIN_DIR one with the programs.
 set -euo pipefail
 source tests/suites/lib.sh
 source tests/lib/parts.sh
+source tests/lib/releases.sh
 source tests/suites/kubecluster/nodes.sh
 
 ALL_PARTS=(new moved)
+RELEASE_0_5_0=bc0564b
 
 on_node() { # on_node 1|2 FILE STEP...: functions of tests/suites/kubecluster/cluster/FILE.sh
     local GUEST=$WORK/node$1 step
     for step in "${@:3}"; do run_step "$step" "cluster/$2.sh"; done
 }
 
-start_node() { # start_node 1|2 [IMAGE...]
+start_node() { # start_node 1|2 [FILE...]: it imports those that end in .tar as images
     local GUEST=$WORK/node$1
     boot_node "$1"
     send_manual
@@ -27,10 +30,15 @@ start_node() { # start_node 1|2 [IMAGE...]
 }
 
 check_new() {
-    start_node 1
+    find_old_server $RELEASE_0_5_0
+    strip -o "$WORK/ringbolt" "$OLD_SERVER"
+    build_image "$WORK/old.tar" localhost/ringbolt/etcd:3.7.3-ringbolt.0.5.0 "$WORK/ringbolt"
+    git archive -o "$WORK/old-chart.tgz" --prefix=ringbolt/ $RELEASE_0_5_0:server/packaging/helm/ringbolt
+    start_node 1 "$WORK"/{old.tar,old-chart.tgz}
     on_node 1 init init_with_ringbolt start_cluster_dns run_a_deployment reboot cluster_returns take_a_snapshot \
         restore_as_kubernetes_describes use_the_packaged_pod
-    on_node 1 chart install_the_chart upgrade_under_writes delete_the_leader replace_a_claim verify_the_backup
+    on_node 1 chart install_the_chart upgrade_under_writes delete_the_leader replace_a_claim verify_the_backup \
+        start_over_with_0.5.0 upgrade_from_0.5.0
 }
 
 add_and_remove_a_node() {
@@ -59,7 +67,7 @@ check_moved() {
 [ $# != 0 ] || set -- "${ALL_PARTS[@]}"
 check_parts "$@"
 PATH=$PATH:/usr/sbin
-need cc jq nft readelf
+need cc jq nft readelf strip
 need go # for the image's etcdctl
 build_node_disk
 [ -n "${PACKAGES:-}" ] || build_packages

@@ -47,6 +47,15 @@ upgrade_from_0.3.0() { upgrade_with_runner 0.3.0; }
 
 upgrade_from_0.4.0() { upgrade_with_runner 0.4.0; }
 
+upgrade_from_0.5.0() { upgrade_with_runner 0.5.0; }
+
+abandon_the_upgrade() {
+    EDIT='s|apt install [^ ]*|apt install --allow-downgrades ./ringbolt_0.5.0.deb|' run_block upgrade.md Upgrade
+    expect_release 0.5.0
+    expect_usual_paths after-upgrade saved
+    expect_backup_of after-return
+}
+
 upgrade_after_conversion_by_0.4.0() { # writes nothing, so that the conversion can still be undone
     local n
     install_old_release 0.4.0

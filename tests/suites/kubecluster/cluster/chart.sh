@@ -150,3 +150,26 @@ verify_the_backup() {
     await etcdctl put last write -w json
     await has_backed_up "$(jq .header.revision /run/awaited)"
 }
+
+start_over_with_0.5.0() { # by the manual of that release. The image has only its server, so there are no backups
+    local n
+    helm uninstall store --wait --timeout=15m
+    kubectl delete persistentvolumeclaims --all
+    for n in 5 6 7; do add_volume "disk$n" 8Gi; done
+    helm install store old-chart.tgz --wait --timeout=15m --values=cluster/values.yaml \
+        --set bootstrap=true,tls.secretName=store-tls,backup.to=,backup.claimName=
+    helm upgrade store old-chart.tgz --reuse-values --set bootstrap=false
+    await_rollout
+    same "the members' release" 0.5.0 "$(of_members '{.spec.containers[0].image}' | sed 's/.*ringbolt\.//' | sort -u)"
+}
+
+upgrade_the_chart() {
+    helm upgrade store $CHART --reuse-values --timeout=15m
+    await_rollout
+}
+
+upgrade_from_0.5.0() {
+    under_writes upgrade_the_chart
+    same "the members' image" "$IMAGE" "$(of_members '{.spec.containers[0].image}' | sort -u)"
+    expect_no_member_restart
+}
