@@ -11,8 +11,8 @@ set -euo pipefail
 source tests/suites/lib.sh
 need jq
 
-PARTS=(cluster gets apiserver-local apiserver-zones rates local jobs failover restart restart-others
-    similar random small cycles-similar cycles-random cycles-default first-minute)
+PARTS=(cluster gets apiserver-local apiserver-zones rates features local jobs failover machines
+    restart restart-others similar random small cycles-similar cycles-random cycles-default first-minute)
 SOURCES=(. ':!*.md' ':!docs/*.svg')
 if [ -z "${COMMIT:-}" ]; then
     git diff --quiet HEAD -- "${SOURCES[@]}" || fail "the tables name a commit; commit your changes first"
@@ -94,6 +94,8 @@ compare_apiserver() { # compare_apiserver ARGUMENT...
 
 part_rates() { compare_three --seconds 4 --only four; }
 
+part_features() { compare --etcd-flag=--memory-mlock --seconds 2 --only feature; }
+
 part_local() {
     compare "${TIMED[@]}" --kine kine --unix --fsync safe,unsafe-no-fsync,memory \
         kube --nodes 1000 --pods 1000 --events 1000 --duration 15s --compaction-interval 10s --full-list-interval 0
@@ -106,6 +108,14 @@ part_jobs() {
 }
 
 part_failover() { compare_three --rounds 9 --only failover; }
+
+part_machines() { # the suite prints its times, and the table needs them as a report
+    echo 'bash tests/suites/network.sh machines' >"$OUT/$PART.command"
+    OURS=$(command -v ringbolt) bash tests/suites/network.sh machines | tee "$WORK/machines" || return
+    jq -Rn '{report_warnings: [], summary: [{measure: "lost machine", better: "lower", servers: [inputs
+        | capture("^(?<server>etcd|Ringbolt), leader vanished: (?<median>\\d+) .*\\((?<lowest>\\d+) to (?<highest>\\d+)")
+        | (.median, .lowest, .highest) |= tonumber]}]}' "$WORK/machines" >"$OUT/$PART.json"
+}
 
 # Without the lock, etcd's restart after a kill would read the pages that the machine has evicted.
 # shellcheck disable=SC2016 # the harness sets the variable

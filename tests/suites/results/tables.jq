@@ -52,7 +52,7 @@ def circumstances:
 def method:
     ([.[].report_warnings[] | select(contains("calmest attempt") or contains("probe for stalls")) | "- \(.)."]
         | select(length > 0) | "", .[]),
-    "", "```sh", (map(circumstances) | unique[]),
+    "", "```sh", (map(select(.machine) | circumstances) | unique[]),
     "# commit \($commit), \(minutes) min"
         + (if any(.line | contains("--repeat-stalled")) then ", runs repeated for a stall: \(repeats)" else "" end),
     .[].line, "```";
@@ -80,6 +80,14 @@ def rates:
     | def of($name): figure("four shards: \($unit), \($name)"; 1);
     [($unit | sub("event"; "event of one writer")), (of("rate", "all threads") | pair), (of("busiest thread", "home shard") | server("Ringbolt") | cell)];
 
+def speedup: server("etcd").median / server("Ringbolt").median | number;
+
+def features:
+    (("get of a key's oldest version", "count at an old revision", "500 watchers resume on few keys", "HashKV", "defrag",
+        "put of 1.4 MB", "relayed get of 1.4 MB", "relayed burst") as $name
+        | [$name, (figure("feature, \($name)", "feature, \($name): server CPU"; 1e3) | pair, speedup)]),
+    ["restore", (figure("feature, restore"; 1e-3) | pair, speedup), "-", "-", "-"];
+
 def unix:
     [measure("write"; "p50", "p99"; 1e3), measure("list"; "p50"; 1e3), figure("server CPU", "peak RSS of a member"; 1)] as $columns
     | ("safe", "unsafe-no-fsync", "memory") as $mode
@@ -96,7 +104,9 @@ def failover($title; $fault):
     [$title + ": ms without a write", (figure("failover, leader \($fault): without a write"; 1) | pair)];
 
 def failovers:
-    failover("leader killed"; "killed"), failover("leader shut down"; "stopped by SIGTERM"), failover("leader frozen"; "frozen");
+    (part("failover")
+        | failover("leader killed"; "killed"), failover("leader shut down"; "stopped by SIGTERM"), failover("leader frozen"; "frozen")),
+    (part("machines") | ["leader's machine lost: ms without a write", (figure("lost machine"; 1) | pair)]);
 
 def restarts($title; $measure):
     (["after `kill -9`", "after kill -9 of the writer", "read after kill -9 of the writer"],
@@ -141,11 +151,13 @@ else
     elif $text == "gets" then table($heads; .[0] | gets)
     elif $text == "rates" then table(["unit", "etcd, per second", "Ringbolt, per second", "etcd's CPU, µs", "Ringbolt's CPU, µs",
         "its busiest thread, µs", "its home shard, µs"]; .[0] | rates)
+    elif $text == "features" then table(["feature", "etcd, ms", "Ringbolt, ms", "etcd ÷ Ringbolt", "etcd's CPU, ms",
+        "Ringbolt's CPU, ms", "etcd ÷ Ringbolt"]; .[0] | features)
     elif $text == "local" then table(["mode", "server", "write p50, ms", "write p99, ms", "list p50, ms", "CPU, cores",
         "peak RSS, MB"]; .[0] | unix)
     elif $text == "jobs" then table(["job", "etcd's put p99, ms", "Ringbolt's put p99, ms", "etcd's job, s", "Ringbolt's job, s"]; .[0] | jobs)
     elif $text == "apiserver" then table(["store", "call", "etcd, ms", "Ringbolt, ms", "Ringbolt ÷ etcd"]; apiserver)
-    elif $text == "failover" then table($heads; .[0] | failovers)
+    elif $text == "failover" then table($heads; failovers)
     elif $text == "restart" then table($restart_heads; .[0] | restarts("1 GB of random values"; "cold start"))
     elif $text == "restart-others" then table($restart_heads; .[0]
         | restarts("400 MB of similar pods"; "start with similar pods"), restarts("a million values of 100 B"; "start with small keys"))

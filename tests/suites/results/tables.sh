@@ -8,6 +8,7 @@ parts_of() { # parts_of NAME
     case $1 in
         headline) echo cluster ;;
         apiserver) echo apiserver-local apiserver-zones ;;
+        failover) echo failover machines ;;
         written) echo cycles-similar cycles-random cycles-default first-minute ;;
         sizes) echo similar random small ;;
         *) echo "$1" ;;
