@@ -94,7 +94,8 @@ jobs:
           REGISTRY_USER: ${{ vars.REGISTRY_IS_GITHUB == 'true' && github.actor || secrets.REGISTRY_USER }}
           REGISTRY_PASSWORD: ${{ vars.REGISTRY_IS_GITHUB == 'true' && github.token || secrets.REGISTRY_PASSWORD }}
         run: |
-          : "${REGISTRY_PASSWORD:?set this secret, or set the variable REGISTRY_IS_GITHUB to true}"
+          advice='set this secret, or set the variable REGISTRY_IS_GITHUB to true'
+          : "${REGISTRY_USER:?$advice}" "${REGISTRY_PASSWORD:?$advice}"
           index=release/ringbolt-${RELEASE_TAG#v}-index.oci.tar
           name=$(tar -xOf "$index" index.json | jq -er '.manifests[0].annotations["org.opencontainers.image.ref.name"]')
           skopeo login --username "$REGISTRY_USER" --password-stdin "${name%%/*}" <<<"$REGISTRY_PASSWORD"
