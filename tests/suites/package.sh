@@ -63,7 +63,7 @@ check_docs() { # check_docs FOLDER: the manual is complete, and its links lead t
             *) cmp "$page" "$1/${page#docs/}" ;;
         esac
     done < <(find docs -type f)
-    for page in "$1"/{README.md,CHANGELOG.md,tutorial.md,{manual,guides,reference,tools}/*.md}; do
+    for page in "$1"/{,*/}*.md; do
         while read -r link; do
             [ -e "${page%/*}/$link" ] || fail "$page links to $link, which is not installed"
         done < <(grep -oP '\]\(\K[^):#]+(?=[)#])' "$page")
