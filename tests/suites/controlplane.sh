@@ -2,8 +2,8 @@
 # A real control plane on the server: kube-apiserver, controller-manager, scheduler and fake nodes.
 # For each mode: 50 nodes become Ready, a Deployment of 300 replicas runs, `kubectl get --watch`
 # goes on over a clean restart and a kill -9, the apiserver compacts, and no component logs an error
-# about the store but while it was down. In memory mode a kill loses everything, and a control plane
-# that is started again begins from nothing and works.
+# about the store but while it was down. In memory mode a stop or a kill loses everything, and a control
+# plane that is started again begins from nothing and works.
 #   controlplane.sh [CASE...]   CASE: safe-unix | safe-tcp | nofsync-unix | memory-unix
 # SERVER=path runs another server (etcd itself), to check the check.
 set -euo pipefail
@@ -58,7 +58,7 @@ follow_pods() {
 }
 
 run_case() { # run_case NAME SERVERS_KIND FLAGS...
-    local name=$1 kind=$2 servers=http://127.0.0.1:$CLIENT_PORT
+    local name=$1 kind=$2 ending servers=http://127.0.0.1:$CLIENT_PORT
     shift 2
     local flags=(--watch-progress-notify-interval=5s "$@")
     DOWN=()
@@ -75,8 +75,9 @@ run_case() { # run_case NAME SERVERS_KIND FLAGS...
     kube get pods -l app=web --watch --no-headers >"$WORK/watch.txt" 2>&1 &
     local watcher=$!
     sleep 2
-    restart_server stop "$name" "${flags[@]}"
+    # An apiserver panics at its next compaction if its store was emptied, so it must restart with it.
     if [[ $name != memory* ]]; then
+        restart_server stop "$name" "${flags[@]}"
         kube scale deployment web --replicas=310 >/dev/null
         wait_for 60 "310 pods" pods_running web 310
         restart_server kill "$name" "${flags[@]}"
@@ -93,21 +94,23 @@ run_case() { # run_case NAME SERVERS_KIND FLAGS...
     store_errors >"$WORK/errors.txt" || true # no line at all is what is hoped for
     [ ! -s "$WORK/errors.txt" ] || { head -n 20 "$WORK/errors.txt"; fail "$name: errors about the store"; }
     stop_components
-    if [[ $name == memory* ]]; then begin_from_nothing "$name" "$servers" "${flags[@]}"; fi
+    if [[ $name == memory* ]]; then
+        for ending in stop kill; do begin_from_nothing $ending "$name" "$servers" "${flags[@]}"; done
+    fi
     stop_server
 }
 
-begin_from_nothing() { # in memory mode a kill loses all; a control plane started again works
-    local name=$1 servers=$2
-    shift 2
-    kill_server
+begin_from_nothing() { # begin_from_nothing stop|kill NAME SERVERS FLAGS...: in memory mode
+    local ending=$1 name=$2 servers=$3
+    shift 3
+    "${ending}_server"
     start_server "$name" "$@"
     start_apiserver "$servers"
     start_controllers
-    [ "$(must kube get nodes --no-headers 2>/dev/null | wc -l)" = 0 ] || fail "memory mode kept nodes over a kill"
+    [ "$(must kube get nodes --no-headers 2>/dev/null | wc -l)" = 0 ] || fail "memory mode kept nodes over a $ending"
     make_nodes 5
     deploy again 20
-    echo "$name: after a kill a new control plane began from nothing and works"
+    echo "$name: after a $ending a new control plane began from nothing and works"
     stop_components
 }
 
