@@ -89,7 +89,8 @@ impl TargetOptions {
                     first.url
                 )));
             }
-            eprintln!("using {}, which an ETCDCTL_ variable names", first.url);
+            let urls = Vec::from_iter(settings.endpoints.iter().map(|it| it.url.to_string()));
+            eprintln!("using {}, which an ETCDCTL_ variable names", urls.join(","));
         }
         let target = self.with_settings(&mut settings, timeout_default)?;
         self.narrow(target, &mut settings, !matches!(purpose, Purpose::Record), |clusters| {
