@@ -14,7 +14,7 @@ is_quick || PARTS+=(in_place in_place-3.6-tls replaced-tls replaced-3.6 kube_in_
     kube_in_place-3.6.5 kube_in_place-3.7.0 kube_replaced-3.6 partitions partitions-3.6 leases
     leases-3.6 refusals backups finish whole old old_copy difference undecided revisions-3.6 idle kept
     memory needed disk checkpoints import dialect dialect-3.6.{8,9,10,11,14} dialect-3.7.{0,1}
-    downgraded addresses outdated strangers promotion pause speed stall)
+    downgraded addresses outdated strangers promotion active-3.6 pause speed stall)
 [ $# = 0 ] || PARTS=("$@")
 
 if [ $# != 1 ]; then

@@ -395,6 +395,16 @@ part_promotion() {
     fails_with 'in sync with leader' at 2 member promote "$id"
 }
 
+part_active() { # the follower m3 sends m1 only keep-alives, so it is late to notice that etcd is gone there
+    local n
+    start_etcd_cluster
+    make_leader 2 1 2 3
+    move_in_place 1 ringbolt
+    wait_for "$PATIENCE" "m3 to lose its old stream" has_logged 3 'lost TCP stream.*"stream-writer-type":"stream MsgApp v2"'
+    for n in 2 3; do await_metric $n 'etcd_network_active_peers{[^}]*Remote="'"$(id_of 2 1)"'"}' = 1; done
+    wait_for "$PATIENCE" "m3 to add a member" try_add 3 4 --learner
+}
+
 remaining_s() { answer "$1" lease timetolive "$LEASE" -w fields | field TTL; }
 
 part_checkpoints() { # etcd would log this checkpoint only after five minutes

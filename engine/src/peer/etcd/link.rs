@@ -19,7 +19,7 @@ use super::http::{self, Http, chunk};
 use super::{FromEtcd, wire};
 use crate::limits::{
     ETCD_KEEP_ALIVE_INTERVAL, ETCD_POSTS_MAX, ETCD_REQUESTS_MAX, ETCD_REUSE_TIME_MAX,
-    ETCD_STALE_STREAM_TIME, PEER_FRAME_BYTES_MAX, PEER_INBOX_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
+    ETCD_STALE_STREAM_TIMES, PEER_FRAME_BYTES_MAX, PEER_INBOX_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
     PEER_REDIAL_MIN, PEER_SILENCE_MAX, PEER_WRITE_BYTES,
 };
 use crate::peer::frame::Frame;
@@ -51,7 +51,7 @@ pub(super) struct EtcdLink {
     /// When the link last got a stream while it had none.
     since: Cell<MonoTime>,
     /// When the stream `Unused` is to be ended, so that etcd opens it again.
-    renewal: Cell<Option<MonoTime>>,
+    renewals: RefCell<VecDeque<MonoTime>>,
     queue: RefCell<VecDeque<Vec<u8>>>,
     queued_bytes: Cell<usize>,
     wake: Notify,
@@ -169,8 +169,7 @@ impl Network {
                 let keep_alive = wire::framed(wire::KEEP_ALIVE.into()).into();
                 self.write_stream(&link, Stream::Outbound, keep_alive).await;
                 self.write_stream(&link, Stream::Unused, vec![Bytes::from_static(&[0])]).await;
-                if link.renewal.get().is_some_and(|at| at <= kept_alive) {
-                    link.renewal.set(None);
+                if link.renewals.borrow_mut().pop_front_if(|at| *at <= kept_alive).is_some() {
                     self.write_stream(&link, Stream::Unused, Vec::new()).await;
                     link.streams[Stream::Unused as usize].take();
                 }
@@ -203,7 +202,7 @@ impl Network {
         // The peer may still hold a stream of the etcd process that ran here before. When a write
         // to that fails, it counts this member as inactive until it opens a stream itself. So end
         // one stream later, which makes it open that again.
-        link.renewal.set(Some(self.io.now() + ETCD_STALE_STREAM_TIME));
+        link.renewals.replace(ETCD_STALE_STREAM_TIMES.map(|time| self.io.now() + time).into());
         tracing::info!("peer-id" = %peer, kind = "etcd", "peer became active");
         let (mut pending, mut waits_since) = (Vec::new(), self.io.now());
         let (error, is_invalid) = loop {
