@@ -26,8 +26,10 @@ copy_old_deb() { # copy_old_deb COMMIT FILE
 build_old_deb() { # build_old_deb COMMIT FILE: unoptimized, by that commit's packaging
     local tree=$RELEASES/$1
     build_release "$1" "put its package at $2" ringbolt{,-admin,-bench,-tuning}
-    # Without a folder for peers, it does not replace today's etcdctl with its own, which only its image needs.
-    GIT_CEILING_DIRECTORIES=$RELEASES BIN_DIR=$tree/target/debug OUT_DIR=$WORK/old-$1 GZIP_LEVEL=1 PEERS_DIR=/dev/null \
+    # Its image is not used. Without a folder for peers, it does not replace today's etcdctl with its own.
+    # With a folder for licences, it works with a C compiler that is in no package.
+    GIT_CEILING_DIRECTORIES=$RELEASES BIN_DIR=$tree/target/debug OUT_DIR=$WORK/old-$1 GZIP_LEVEL=1 \
+        PEERS_DIR=/dev/null LIBRARY_LICENSES=/usr/share/common-licenses \
         MAINTAINER_EMAIL=suite@example.org bash "$tree/server/packaging/build.sh" &>"$WORK/old-$1.log" ||
         fail "packaging $1: $(tail "$WORK/old-$1.log")"
     install -D -m 0644 "$WORK/old-$1"/*.deb "$2.part"
