@@ -99,7 +99,7 @@ part_finish() {
     expect_agreement
     expect_proof
     make_leader 1 1 2 3
-    expect_verdict 'Next: Run .ringbolt-admin finish'
+    expect_verdict "Next: Run .ETCDCTL_ENDPOINTS=$(client_url 1) ringbolt-admin finish"
     expect_finish 2
     expect_verdict '^Healthy: all 3 voters run'
     as_etcd 2
