@@ -12,6 +12,8 @@ build_image() {
         # ldd does not name the loader of a program that needs no library.
         for library in $({ ldd "$program" || true; readelf -l "$program" | grep interpreter; } 2>/dev/null | grep -o '/[^] ]*'); do
             install -D "$library" "$dir/root$library"
+            # The image has no cache for the loader, which would miss a compiler's own libgcc.
+            [[ $library == ?(/usr)/lib* ]] || install -D -t "$dir/root/usr/lib" "$library"
         done
     done
     (cd "$dir/root" && tar --owner=0 --group=0 -cf ../layer.tar -- *)
