@@ -1,6 +1,9 @@
 #!/usr/bin/env bash
 # Builds the servers and the packages of earlier releases from the git history.
 
+# shellcheck disable=SC2034 # for the suites
+declare -A COMMIT_OF=([0.1.0]=0ca2a47 [0.2.0]=5cf7235 [0.3.0]=adc0632 [0.4.0]=0016f2f [0.5.0]=bc0564b)
+
 # A release's tree stays here, so that its server and its package share one build.
 RELEASES=$PWD/target/releases
 
@@ -26,8 +29,8 @@ copy_old_deb() { # copy_old_deb COMMIT FILE
 build_old_deb() { # build_old_deb COMMIT FILE: unoptimized, by that commit's packaging
     local tree=$RELEASES/$1
     build_release "$1" "put its package at $2" ringbolt{,-admin,-bench,-tuning}
-    # Its image is not used. Without a folder for peers, it does not replace today's etcdctl with its own.
-    # With a folder for licences, it works with a C compiler that is in no package.
+    # The old script also builds an image, which is not used. PEERS_DIR keeps it from replacing the cached
+    # etcdctl with an older one, and LIBRARY_LICENSES from failing if no package owns the compiler's libgcc.
     GIT_CEILING_DIRECTORIES=$RELEASES BIN_DIR=$tree/target/debug OUT_DIR=$WORK/old-$1 GZIP_LEVEL=1 \
         PEERS_DIR=/dev/null LIBRARY_LICENSES=/usr/share/common-licenses \
         MAINTAINER_EMAIL=suite@example.org bash "$tree/server/packaging/build.sh" &>"$WORK/old-$1.log" ||

@@ -9,7 +9,6 @@ source tests/lib/releases.sh
 source tests/lib/guest/driver.sh
 
 ALL_PARTS=(containers service upgrade move)
-declare -A COMMIT_OF=([0.1.0]=0ca2a47 [0.2.0]=5cf7235 [0.3.0]=adc0632 [0.4.0]=0016f2f [0.5.0]=bc0564b)
 
 run_steps() { # run_steps PART STEP...
     local step

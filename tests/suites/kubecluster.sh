@@ -13,7 +13,6 @@ source tests/lib/releases.sh
 source tests/suites/kubecluster/nodes.sh
 
 ALL_PARTS=(new moved)
-RELEASE_0_5_0=bc0564b
 
 on_node() { # on_node 1|2 FILE STEP...: functions of tests/suites/kubecluster/cluster/FILE.sh
     local GUEST=$WORK/node$1 step
@@ -30,10 +29,10 @@ start_node() { # start_node 1|2 [FILE...]: it imports those that end in .tar as 
 }
 
 check_new() {
-    find_old_server $RELEASE_0_5_0
+    find_old_server "${COMMIT_OF[0.5.0]}"
     strip -o "$WORK/ringbolt" "$OLD_SERVER"
     build_image "$WORK/old.tar" localhost/ringbolt/etcd:3.7.3-ringbolt.0.5.0 "$WORK/ringbolt"
-    git archive -o "$WORK/old-chart.tgz" --prefix=ringbolt/ $RELEASE_0_5_0:server/packaging/helm/ringbolt
+    git archive -o "$WORK/old-chart.tgz" --prefix=ringbolt/ "${COMMIT_OF[0.5.0]}:server/packaging/helm/ringbolt"
     start_node 1 "$WORK"/{old.tar,old-chart.tgz}
     on_node 1 init init_with_ringbolt start_cluster_dns run_a_deployment reboot cluster_returns take_a_snapshot \
         restore_as_kubernetes_describes use_the_packaged_pod

@@ -17,8 +17,8 @@ if [ $# = 0 ]; then
     exit
 fi
 case $1 in
-    upgrade) RELEASE=bc0564b ;;
-    outdated) RELEASE=0016f2f ;;
+    upgrade) RELEASE=0.5.0 ;;
+    outdated) RELEASE=0.4.0 ;;
     *) fail "no part $1; there are: upgrade outdated" ;;
 esac
 build_client
@@ -138,7 +138,7 @@ check_outdated() {
     echo "the directory of m3 opens whole with this release"
 }
 
-find_old_server $RELEASE
+find_old_server "${COMMIT_OF[$RELEASE]}"
 FLAGS=(--max-request-bytes=9000000 "--keyspace=second,listen-client-urls=unix://$WORK/second.{n}")
 BIN=$OLD_SERVER start_cluster 1 2 3
 KEYSPACE=second put 1 key second
