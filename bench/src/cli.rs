@@ -13,9 +13,8 @@ use crate::workloads::replay::record;
 use crate::{driver, flags, report, server, workloads};
 
 /// The flags of the fixed measures, which `compare` refuses with a pointer to their program.
-const MEASURES_FLAGS: &str = "--only --auth --values --seconds --keys --leases \
-    --revisions --connections --kubernetes-seconds --store-megabytes --store-seconds --trials \
-    --join-megabytes";
+const MEASURES_FLAGS: &str =
+    "--only --values --seconds --keys --leases --revisions --connections --store-megabytes";
 
 const EXAMPLES: &str = "\
 Examples:
@@ -142,6 +141,12 @@ fn why_removed(error: &clap::Error, words: &[OsString]) -> Option<String> {
     let is_compare = words.iter().any(|word| word == "compare");
     let command = match word.as_str() {
         "--ours" if is_compare => return Some("--ours is called --ringbolt".to_owned()),
+        "--trials" if is_compare => return Some("--trials is called --rounds".to_owned()),
+        "--auth" | "--kubernetes-seconds" | "--store-seconds" | "--join-megabytes"
+            if is_compare =>
+        {
+            return Some(format!("{word} was removed together with its measure, so leave it out"));
+        }
         "soak" => "soak",
         "snapshot" => "compare --only snapshot",
         flag if is_compare && MEASURES_FLAGS.split(' ').any(|it| it == flag) => "compare --help",
@@ -238,6 +243,8 @@ mod tests {
             ("b snapshot --etcd etcd", "./x measures compare --only snapshot"),
             ("b compare --etcd etcd --only=event", "./x measures compare --help"),
             ("b compare --ours x", "--ringbolt"),
+            ("b compare --trials 5", "--rounds"),
+            ("b compare --auth", "leave it out"),
         ] {
             assert!(reason(line).is_some_and(|text| text.ends_with(end)), "{line}");
         }
