@@ -141,7 +141,6 @@ fn why_removed(error: &clap::Error, words: &[OsString]) -> Option<String> {
     let is_compare = words.iter().any(|word| word == "compare");
     let command = match word.as_str() {
         "--ours" if is_compare => return Some("--ours is called --ringbolt".to_owned()),
-        "--trials" if is_compare => return Some("--trials is called --rounds".to_owned()),
         "--auth" | "--kubernetes-seconds" | "--store-seconds" | "--join-megabytes"
             if is_compare =>
         {
@@ -149,6 +148,7 @@ fn why_removed(error: &clap::Error, words: &[OsString]) -> Option<String> {
         }
         "soak" => "soak",
         "snapshot" => "compare --only snapshot",
+        "--trials" if is_compare => "compare --only failover --rounds TRIALS",
         flag if is_compare && MEASURES_FLAGS.split(' ').any(|it| it == flag) => "compare --help",
         _ => return None,
     };
@@ -243,7 +243,7 @@ mod tests {
             ("b snapshot --etcd etcd", "./x measures compare --only snapshot"),
             ("b compare --etcd etcd --only=event", "./x measures compare --help"),
             ("b compare --ours x", "--ringbolt"),
-            ("b compare --trials 5", "--rounds"),
+            ("b compare --trials 5", "./x measures compare --only failover --rounds TRIALS"),
             ("b compare --auth", "leave it out"),
         ] {
             assert!(reason(line).is_some_and(|text| text.ends_with(end)), "{line}");
