@@ -39,8 +39,9 @@ pub const ETCD_POSTS_MAX: usize = 64;
 pub const ETCD_KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(1500);
 /// The times by which etcd has noticed that the reader of a stream is gone. It buffers its writes,
 /// so that takes four keep-alives, or 6.7 s. The second time allows for an etcd that was stalled.
-pub const ETCD_STALE_STREAM_TIMES: [Duration; 2] =
-    [Duration::from_secs(7), Duration::from_secs(20)];
+/// The third is for an old address that has gone silent, where Linux retransmits for 16 minutes.
+pub const ETCD_STALE_STREAM_TIMES: [Duration; 3] =
+    [Duration::from_secs(7), Duration::from_secs(20), Duration::from_mins(20)];
 /// How long a connection from etcd may be idle between two requests.
 pub const ETCD_IDLE_MAX: Duration = Duration::from_secs(120);
 /// How long after a request its connection to etcd may be reused. etcd closes it after 5 idle s.

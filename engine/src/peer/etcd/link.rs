@@ -50,7 +50,7 @@ pub(super) struct EtcdLink {
     streams: [RefCell<Option<Rc<dyn Transport>>>; 3],
     /// When the link last got a stream while it had none.
     since: Cell<MonoTime>,
-    /// When the stream `Unused` is to be ended, so that etcd opens it again.
+    /// The times at which the stream `Unused` is ended, so that etcd opens it again.
     renewals: RefCell<VecDeque<MonoTime>>,
     queue: RefCell<VecDeque<Vec<u8>>>,
     queued_bytes: Cell<usize>,
@@ -201,7 +201,7 @@ impl Network {
         link.attach(Stream::Inbound, http.transport.clone(), self.io.now());
         // The peer may still hold a stream of the etcd process that ran here before. When a write
         // to that fails, it counts this member as inactive until it opens a stream itself. So end
-        // one stream later, which makes it open that again.
+        // one stream at each time by which that write may have failed, and etcd opens it again.
         link.renewals.replace(ETCD_STALE_STREAM_TIMES.map(|time| self.io.now() + time).into());
         tracing::info!("peer-id" = %peer, kind = "etcd", "peer became active");
         let (mut pending, mut waits_since) = (Vec::new(), self.io.now());
