@@ -29,17 +29,24 @@ pub fn start_cluster(layout: Layout) -> io::Result<(Cluster, Leader)> {
 /// Fails if a cluster's ports stay in use. io_uring closes the sockets of a process a moment after
 /// its exit.
 pub fn wait_for_ports(layout: &Layout) -> io::Result<()> {
-    let check = || {
+    wait_until_free(|| {
         if layout.profile.has_http_port || layout.profile.peer_delay.is_some() {
             check_ports(layout.port + HTTP_PORT_OFFSET, layout.members)?;
         }
         check_ports(layout.port, layout.members)
-    };
+    })
+}
+
+/// The first success counts, because the sockets of that check may still be open during the next.
+fn wait_until_free(mut check: impl FnMut() -> io::Result<()>) -> io::Result<()> {
     let begin = Instant::now();
-    while check().is_err() && begin.elapsed() < PORT_RELEASE_TIME_MAX {
+    loop {
+        let result = check();
+        if result.is_ok() || begin.elapsed() >= PORT_RELEASE_TIME_MAX {
+            return result;
+        }
         std::thread::sleep(MEMBER_POLL_INTERVAL);
     }
-    check()
 }
 
 /// Fails if another process listens on one of a cluster's ports.
@@ -77,5 +84,12 @@ mod tests {
         let port = listener.local_addr().expect("an address").port();
         let error = check_ports(port, 1).expect_err("in use").to_string();
         assert!(error.starts_with(&format!("cannot use port {port}")), "{error}");
+    }
+
+    #[test]
+    fn ports_that_were_found_free_are_not_checked_again() {
+        let in_use = || Err(io::ErrorKind::AddrInUse.into());
+        let mut results = [in_use(), Ok(()), in_use()].into_iter();
+        assert!(wait_until_free(|| results.next().expect("a result")).is_ok());
     }
 }
