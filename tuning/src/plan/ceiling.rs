@@ -7,16 +7,16 @@ use serde::Serialize;
 use super::traffic::{Cluster, Resource};
 use crate::text::whole;
 
-/// The CPU time in µs that a keyspace's home shard spends on one operation of each kind, on an AMD
-/// EPYC. The times come from the medians of the highest rates in docs/RESULTS.md. A test compares
-/// the ceilings in docs/manual/sizing.md with them.
+/// The CPU time in µs that a keyspace's home shard spends on one operation of each kind, on a 2 GHz
+/// Intel Xeon. The times come from the medians of the highest rates in docs/RESULTS.md. A test
+/// compares the ceilings in docs/manual/sizing.md with them.
 const HOME_SHARD_US: [(&str, f64); 6] = [
-    ("writes of similar values", 39.0),
-    ("writes of whole values", 70.0),
-    ("gets of a pod", 4.7),
-    ("small gets", 5.6),
-    ("listed pods", 1.7),
-    ("watch events", 3.5),
+    ("writes of similar values", 44.0),
+    ("writes of whole values", 81.0),
+    ("gets of a pod", 9.0),
+    ("small gets", 8.2),
+    ("listed pods", 3.0),
+    ("watch events", 3.6),
 ];
 
 /// The ceiling for one kind of work, if the keyspace does nothing else.

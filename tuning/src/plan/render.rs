@@ -95,8 +95,8 @@ fn ceilings(plan: &Plan) -> String {
     }
     let text = format!(
         "Together the load uses {} of one keyspace. The ceilings are computed, not observed: from \
-         the home shard's CPU time on an AMD EPYC, if other shards with their own cores serve the \
-         connections. Every write counts as one of 10 KB.",
+         the home shard's CPU time on a 2 GHz Xeon, if other shards with their own cores serve \
+         the connections. Every write counts as one of 10 KB.",
         percent(ceiling::used_share(&plan.keyspace_ceilings))
     );
     format!("\n{table}\n{}", wrap(&text, "", ""))
