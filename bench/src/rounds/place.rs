@@ -37,7 +37,8 @@ pub fn wait_for_ports(layout: &Layout) -> io::Result<()> {
     })
 }
 
-/// The first success counts, because the sockets of that check may still be open during the next.
+/// The first success counts. If another thread starts a process, that holds the sockets of the
+/// check until its `exec`, and a further check would find their ports in use.
 fn wait_until_free(mut check: impl FnMut() -> io::Result<()>) -> io::Result<()> {
     let begin = Instant::now();
     loop {
