@@ -5,7 +5,7 @@
 #   results.sh PART...    only these parts; their output is kept in target/results/COMMIT
 #   results.sh tables     only the tables of the parts that have such output
 # Commits that change only Markdown and plots do not count, so each table can be committed at once.
-# The parts from `similar` on count bytes and not time, so they may run beside each other or other work.
+# The parts that count bytes need the idle machine too: without CPU, etcd falls behind and batches grow.
 # BIN_DIR names programs that are already built, and COMMIT the commit that they are from.
 set -euo pipefail
 source tests/suites/lib.sh
