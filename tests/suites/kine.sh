@@ -40,6 +40,7 @@ keys() { # keys REVISION: without versions, which kine does not store
 
 events() { # events FROM TO: kine leaves out a previous value from before its compaction
     local watcher
+    : >"$WORK/watch" # the job empties it only once it runs, and the last call's events would end the wait
     "$ETCDCTL" --endpoints="127.0.0.1:$CLIENT_PORT" watch /k/ --prefix --prev-kv --rev="$1" -w json >"$WORK/watch" &
     watcher=$!
     wait_for 60 "the events up to $2" grep -E "\"mod_revision\":$2[,}].*\"Created\"" "$WORK/watch"

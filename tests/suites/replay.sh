@@ -46,6 +46,7 @@ stop_recording() { # stop_recording WRITES: once it has these, and no more
 has_revision() { grep -q "\"mod_revision\":$1[,}].*}$" "$WORK/events"; }
 
 measure_store() { # measure_store REVISION: prints the writes after it, their bytes, and the stored size
+    : >"$WORK/events"
     "$ETCDCTL" --endpoints="$ENDPOINT" watch --prefix '' --rev $(($1 + 1)) -w json >"$WORK/events" &
     wait_for 60 "the history" has_revision "$(revision)"
     kill $!
