@@ -199,7 +199,7 @@ impl RemoteCalls {
             None => *slot = Some(Rc::new(fresh)),
         }
         let call = slot.clone().expect("the slot was just filled");
-        self.responses_pending.set(self.responses_pending.get() + usize::from(!call.is_bidi));
+        self.responses_pending.set(self.responses_pending.get() + usize::from(!call.is_bidi()));
         call
     }
 
@@ -272,7 +272,7 @@ enum Origin {
 pub(crate) struct RemoteCall {
     id: CallId,
     origin: Origin,
-    is_bidi: bool,
+    mode: Mode,
     /// The call is unary, and its user has not been reported.
     lacks_user: Cell<bool>,
     first: RefCell<FirstRequest>,
@@ -297,14 +297,10 @@ pub(crate) struct RemoteCall {
 
 impl RemoteCall {
     fn new(id: CallId, origin: Origin, mode: Mode, request: FirstRequest) -> RemoteCall {
-        let queue_bytes_max = match origin {
-            Origin::Relay(_) if mode == Mode::Unary => RELAY_QUEUE_BYTES,
-            _ => STREAM_QUEUE_BYTES_MAX,
-        };
         RemoteCall {
             id,
             origin,
-            is_bidi: mode == Mode::Bidi,
+            mode,
             lacks_user: Cell::new(mode == Mode::Unary),
             first: RefCell::new(request),
             inbox: RefCell::default(),
@@ -312,7 +308,7 @@ impl RemoteCall {
             close_code: Cell::new(None),
             finished: Cell::new(false),
             in_flight: Cell::new((0, 0)),
-            queue_bytes_max: Cell::new(queue_bytes_max),
+            queue_bytes_max: Cell::new(STREAM_QUEUE_BYTES_MAX),
             connection: OnceCell::new(),
             is_in_fan_out: Cell::new(false),
             waiters: RefCell::default(),
@@ -421,7 +417,7 @@ impl RemoteCall {
         let is_small_message =
             total == Some(bytes.len()) && bytes.len() <= COPIED_PAYLOAD_BYTES_MAX;
         match &self.origin {
-            Origin::Relay(table) if self.is_bidi && is_small_message => {
+            Origin::Relay(table) if self.is_bidi() && is_small_message => {
                 self.send_in_bundle(table, &bytes)
             }
             _ => self.send_as(bytes.len(), |call| RelayResponse::Chunk { call, total, bytes }),
@@ -447,6 +443,10 @@ impl RemoteCall {
             return self.send_as(bundle.size(), |call| RelayResponse::Bundle(call, bundle));
         }
         bundle.messages().try_for_each(|it| self.send(Some(it.len()), it))
+    }
+
+    fn is_bidi(&self) -> bool {
+        self.mode == Mode::Bidi
     }
 
     /// Whether the responses go to another shard.
@@ -523,13 +523,13 @@ impl RemoteCall {
         }
         if let Origin::Relay(table) = &self.origin {
             let index = usize::try_from(self.id).expect("a call id fits in usize");
-            if self.is_bidi || index >= RELAY_CALLS_REUSED_MAX {
+            if self.is_bidi() || index >= RELAY_CALLS_REUSED_MAX {
                 table.calls.borrow_mut().get_mut(index).map(Option::take);
             }
             // A request that was never read must not stay in the table.
             *self.first.borrow_mut() = FirstRequest::None;
             let owed = &table.responses_pending;
-            owed.set(owed.get() - usize::from(!self.is_bidi));
+            owed.set(owed.get() - usize::from(!self.is_bidi()));
         }
         self.deliver(response(self.id));
     }
@@ -567,6 +567,10 @@ impl RemoteCall {
     pub fn add_credit(&self, bytes: usize, chunks: usize) {
         let (in_flight, count) = self.in_flight.get();
         self.in_flight.set((in_flight.saturating_sub(bytes), count.saturating_sub(chunks)));
+        // The window widens only now, so that a client that never reads holds a single chunk.
+        if self.mode == Mode::Unary && self.is_relayed() {
+            self.queue_bytes_max.update(|limit| limit.max(RELAY_QUEUE_BYTES));
+        }
         self.wake(|waiters| waiters.capacity.take());
     }
 

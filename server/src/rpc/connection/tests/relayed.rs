@@ -164,23 +164,28 @@ fn a_burst_of_requests_is_answered_in_order_before_the_stream_ends() {
     });
 }
 
-/// The home shard may send a whole socket write of a large response before it needs credit, but
-/// little under memory pressure.
+/// Once the client has taken the first chunk of a large response, the home shard may send a whole
+/// socket write before it needs credit, but little under memory pressure.
 #[test]
-fn a_large_response_has_credit_for_several_chunks_unless_memory_is_short() {
-    for (is_short, expected) in [(false, 4), (true, 1)] {
+fn a_large_response_has_credit_for_several_chunks_if_the_client_reads() {
+    let cases = [(1 << 30, false, [1, 4]), (1 << 30, true, [1, 1]), (0, false, [1, 0])];
+    for (window, is_short, expected) in cases {
         let mock = Rc::new(Mock::default());
         with_service(Some(mock.clone()), async move |mut client, share| {
             share.recharge(Owner::Connections, 0, usize::from(is_short) * share.bytes() / 3);
+            put_settings(&mut client.out, &[(4, window)]);
             pipeline(&mut client, "KV/Range", &all().encode_to_vec(), 49..50).await;
             let call = mock.0.take().remove(0);
-            let (mut total, mut chunks) = (Some(100 * RANGE_CHUNK_BYTES), 0);
-            while call.responder.has_capacity() {
-                let chunk = vec![0; RANGE_CHUNK_BYTES].into();
-                call.responder.send_part(total.take(), chunk).expect("it is open");
-                chunks += 1;
+            let (mut total, mut rounds) = (Some(100 * RANGE_CHUNK_BYTES), [0; 2]);
+            for chunks in &mut rounds {
+                while call.responder.has_capacity() {
+                    let chunk = vec![0; RANGE_CHUNK_BYTES].into();
+                    call.responder.send_part(total.take(), chunk).expect("it is open");
+                    *chunks += 1;
+                }
+                client.io.sleep(Duration::from_millis(100)).await;
             }
-            assert_eq!(chunks, expected);
+            assert_eq!(rounds, expected);
             drop(call);
             wake_server(&mut client).await;
         });
