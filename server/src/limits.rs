@@ -264,9 +264,9 @@ pub const RELAY_BATCH_KEPT: usize = 1024;
 pub const RELAY_MESSAGES_IN_FLIGHT_MAX: usize = 8;
 /// A batch of small request messages is forwarded to the home shard when it reaches this size.
 pub const RELAY_REQUEST_BATCH_BYTES: usize = STREAM_QUEUE_BYTES_MAX / RELAY_MESSAGES_IN_FLIGHT_MAX;
-/// Replaces [`STREAM_QUEUE_BYTES_MAX`] for the response to a relayed unary call, once the client
-/// has taken its first chunk. It is enough for one socket write, so that a chunk does not have to
-/// wait for the credit of the chunk before it.
+/// Replaces [`STREAM_QUEUE_BYTES_MAX`] for the response to a relayed unary call, once it has
+/// begun to leave for the client. It is enough for one socket write, so that a chunk does not have
+/// to wait for the credit of the chunk before it.
 pub const RELAY_QUEUE_BYTES: usize = CHUNKED_SLICE_BYTES;
 /// Most chunks of one relayed response for which the proxy has not yet returned credit.
 pub const RELAY_CHUNKS_MAX: usize = 256;

@@ -567,7 +567,7 @@ impl RemoteCall {
     pub fn add_credit(&self, bytes: usize, chunks: usize) {
         let (in_flight, count) = self.in_flight.get();
         self.in_flight.set((in_flight.saturating_sub(bytes), count.saturating_sub(chunks)));
-        // The window widens only now, so that a client that never reads holds a single chunk.
+        // The window widens only now, so that it stays small for calls behind a full socket.
         if self.mode == Mode::Unary && self.is_relayed() {
             self.queue_bytes_max.update(|limit| limit.max(RELAY_QUEUE_BYTES));
         }

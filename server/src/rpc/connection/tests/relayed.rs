@@ -164,10 +164,10 @@ fn a_burst_of_requests_is_answered_in_order_before_the_stream_ends() {
     });
 }
 
-/// Once the client has taken the first chunk of a large response, the home shard may send a whole
-/// socket write before it needs credit, but little under memory pressure.
+/// Once a large response has begun to leave for the client, the home shard may send a whole socket
+/// write before it needs credit, but little under memory pressure.
 #[test]
-fn a_large_response_has_credit_for_several_chunks_if_the_client_reads() {
+fn a_large_response_has_credit_for_several_chunks_once_it_has_begun_to_leave() {
     let cases = [(1 << 30, false, [1, 4]), (1 << 30, true, [1, 1]), (0, false, [1, 0])];
     for (window, is_short, expected) in cases {
         let mock = Rc::new(Mock::default());
