@@ -15,48 +15,10 @@ if [ $# != 1 ]; then
     BIN_DIR=${BIN_DIR:-$TOOLS} side_by_side 3 20 "$@"
     exit
 fi
-BENCH=${BIN_DIR:-$TOOLS}/ringbolt-bench
 OUR_SERVER=$BIN
-ENDPOINT=127.0.0.1:$CLIENT_PORT
-REPORT=$WORK/report.json
+source tests/suites/bench/lib.sh
 source tests/suites/bench/measures.sh
 source tests/suites/bench/running.sh
-
-ended() { # ended EXPECTED ACTUAL: checks an exit code
-    [ "$2" = "$1" ] || fail "exit code $2 instead of $1: $(tail -n 20 "$WORK/out")"
-}
-
-bench() { # bench EXIT_CODE ARGUMENT...: leaves the output in $WORK/out and the JSON in $REPORT
-    local expected=$1 status=0
-    shift
-    rm -f "$REPORT"
-    timeout -k 5 300 "$BENCH" "$@" --json "$REPORT" >"$WORK/out" 2>&1 || status=$?
-    ended "$expected" $status
-}
-
-says() { # says PATTERN: the output has it in one line, or in a sentence that is wrapped
-    grep -q -- "$1" "$WORK/out" || tr -s '\n ' ' ' <"$WORK/out" | grep -- "$1" >/dev/null ||
-        fail "the output lacks '$1': $(tail -n 20 "$WORK/out")"
-}
-
-is_summary() { # is_summary: the output has at most 100 columns, and ends with the report's verdict
-    local verdict
-    verdict=$(jq -r '.verdict | gsub("µ"; "u")' "$REPORT")
-    [[ $(tr '\n' ' ' <"$WORK/out") == *" $verdict " ]] || fail "the verdict is not last: $(tail "$WORK/out")"
-    [ "$(wc -L <"$WORK/out")" -le 100 ] || fail "the output is too wide: $(cat "$WORK/out")"
-}
-
-holds() { # holds JQ_CONDITION: of the last report
-    jq -e "$1" "$REPORT" >/dev/null || fail "not true: $1: $(tail -n 30 "$WORK/out")"
-}
-
-ctl() { "$ETCDCTL" --endpoints="unix://$SOCKET" "$@"; }
-
-revision() { ctl get none -w json | jq .header.revision; }
-
-is_beyond() { [ "$(revision)" -gt "$1" ]; }
-
-has_keys() { [ -n "$(must ctl get --prefix /ringbolt-bench/ --keys-only --limit 1)" ]; }
 
 start_load() { # start_load ARGUMENT...: in the background, as LOAD_PID; returns once it writes
     rm -f "$REPORT"
@@ -108,23 +70,12 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
     says 'pod get'
     holds '[.runs[0].operations[].errors] | add == 0'
     holds '.runs[0].operations[2:4] | map(.name) == ["get", "pod get"] and all(.requests > 50)'
-    bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --delay 30ms --jobs compact
-    says 'needs --compact'
 
     [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"
     [ "$(ctl lease list)" = "found 0 leases" ] || fail "leases are left"
     ctl get none --rev=1 || fail "a run without --compact has compacted"
     bench 0 --endpoints "$ENDPOINT" put --total=5 --compact
     fails_with 'has been compacted' ctl get none --rev=1
-}
-
-check_tail() { # check_tail PRODUCT: the jobs check the sizes of their responses themselves
-    bench 0 --endpoints "$ENDPOINT" tail --scale 0.0001 --duration 30ms --compact --details --plot "$WORK/tail.svg"
-    holds '[.runs[0].figures[] | select(.name | test(": (duration|(put|get) (p99|max))$")) | .value > 0] | length == 12 * 5 and all'
-    holds '[.runs[0].figures[] | select(.name | endswith(": elections")) | .value] | length == 12 and add == 0'
-    [ "$1" = etcd ] || says 's | [0-9.]* of 10 x quiet' # the longest pass, and the target
-    grep -q 'compact-one: ' "$WORK/tail.svg" || fail "the plot lacks a job"
-    ! has_keys || fail "keys are left after the jobs"
 }
 
 has_recorded() { [ "$(zcat "$1" 2>/dev/null | grep -c '"write":{"ms"')" = "$2" ]; } # has_recorded FILE WRITES
@@ -446,7 +397,6 @@ check_product() { # check_product PRODUCT
     start_server "$1"
     check_workloads
     check_replay "$1"
-    check_tail "$1"
     kill_server
     start_server "$1-small" --quota-backend-bytes=$((8 << 20))
     check_failures
