@@ -119,12 +119,19 @@ impl MemberFile {
     /// Reads the file, if there is one. A damaged file is ignored with a warning, because an intact
     /// WAL holds the same facts.
     pub(crate) async fn load(io: &Io, directory: &Path) -> Option<MemberFile> {
+        MemberFile::try_load(io, directory).await.unwrap_or_default()
+    }
+
+    /// Like [`MemberFile::load`], but returns `Ok(None)` only if there is certainly no file.
+    pub(super) async fn try_load(io: &Io, directory: &Path) -> Result<Option<MemberFile>, String> {
         let path = directory.join(MEMBER_FILE);
-        io.disk().size(&path).await.ok()??;
+        if io.disk().size(&path).await.map_err(|error| error.to_string())?.is_none() {
+            return Ok(None);
+        }
         let bytes = read_all(io, &path).await.map_err(|error| error.to_string());
-        let file = bytes.and_then(|bytes| MemberFile::decode(&bytes));
+        let file = bytes.and_then(|bytes| MemberFile::decode(&bytes)).map(Some);
         let path = path.display();
-        file.inspect_err(|error| tracing::warn!(%path, error, "ignoring a damaged file")).ok()
+        file.inspect_err(|error| tracing::warn!(%path, error, "ignoring a damaged file"))
     }
 
     /// Replaces the file. It is durable on return.

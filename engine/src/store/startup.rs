@@ -61,10 +61,13 @@ pub(crate) async fn restore(
     network: &Rc<Network>,
 ) -> Result<Restored, OpenError> {
     super::repair::trim_copy(io, config.wal_path(), storage::wal_config(config)).await?;
-    let mut file = MemberFile::load(io, &config.directory).await;
+    let loaded = MemberFile::try_load(io, &config.directory).await;
+    let was_absent = loaded == Ok(None);
+    let mut file = loaded.unwrap_or_default();
     force::await_default(io, config, network, file.as_ref()).await;
     let mut create = None;
     if file.is_none() && next_step(io, config, None, false).await? == Step::Bootstrap {
+        refuse_unreadable_member_file(io, config, was_absent).await?;
         let planned = find_cluster(io, config, network).await?;
         create = Some(planned.identity);
         // A sole founder has no file until its first entry has put it into the member list.
@@ -85,7 +88,8 @@ pub(crate) async fn restore(
         if let Some(file) = &mut file {
             create = prepare(io, config, file, is_forced).await?;
         }
-        let opening = Opening { stored: file.as_ref(), create, force: force.as_ref(), network };
+        let (stored, force) = (file.as_ref(), force.as_ref());
+        let opening = Opening { stored, was_absent, create, force, network };
         let (error, wal) = match open_and_replay(io, config, opening).await {
             Ok(restored) => {
                 force::record(io, config, &restored.file).await;
@@ -124,7 +128,6 @@ async fn find_cluster(
     config: &ReplicaConfig,
     network: &Rc<Network>,
 ) -> Result<MemberFile, OpenError> {
-    refuse_unreadable_member_file(io, config).await?;
     let planned = bootstrap::plan(io, config, network).await?;
     if planned.is_mixed() {
         mixed::check_flags(config, network, &planned)?;
@@ -172,6 +175,8 @@ async fn begin_repair(
 #[derive(Clone, Copy)]
 struct Opening<'a> {
     stored: Option<&'a MemberFile>,
+    /// There was no file `members` when the start began.
+    was_absent: bool,
     /// The identity of the WAL to create.
     create: Option<Identity>,
     force: Option<&'a Force>,
@@ -212,11 +217,19 @@ async fn prepare(
     }
 }
 
-/// Fails if the file `members` exists but could not be read. It is called when nothing else has
+/// Fails if the file `members` may exist but could not be read. It is called when nothing else has
 /// given a member list: a member that may have had peers must not start alone.
-async fn refuse_unreadable_member_file(io: &Io, config: &ReplicaConfig) -> Result<(), OpenError> {
+///
+/// A file that `was_absent` when the start began is not damaged. A killed process may have left its
+/// rename in flight, which could as well have been lost.
+async fn refuse_unreadable_member_file(
+    io: &Io,
+    config: &ReplicaConfig,
+    was_absent: bool,
+) -> Result<(), OpenError> {
     let path = config.directory.join(MEMBER_FILE);
-    if !io.disk().size(&path).await.is_ok_and(|size| size.is_some()) {
+    let is_absent = matches!(io.disk().size(&path).await, Ok(None));
+    if was_absent || is_absent {
         return Ok(());
     }
     Err(OpenError::Bootstrap(format!(
@@ -254,7 +267,7 @@ async fn save(io: &Io, config: &ReplicaConfig, file: &MemberFile) -> Result<(), 
 async fn open_and_replay(
     io: &Io,
     config: &ReplicaConfig,
-    Opening { stored, create, force, network }: Opening<'_>,
+    Opening { stored, was_absent, create, force, network }: Opening<'_>,
 ) -> Result<Restored, (OpenError, Option<Wal>)> {
     let _loading = config.memory_limit.as_deref().map(MemoryLimit::begin_loading);
     let opened = open_wal(io, config, stored, create).await;
@@ -283,7 +296,7 @@ async fn open_and_replay(
             recovered.entries = unapplied.collect().await.map_err(OpenError::Wal)?;
         }
         if file.members.is_empty() {
-            refuse_unreadable_member_file(io, config).await?;
+            refuse_unreadable_member_file(io, config, was_absent).await?;
         }
         let mut log = replayed(&state, &recovered, stored.is_some());
         let file = next_file::recall(file, &log, config.cluster.max_learners)?;

@@ -18,6 +18,7 @@ mod keyspaces;
 mod last_write;
 mod links;
 mod log_export;
+mod member_file;
 mod memory;
 mod memory_limit;
 mod modes;
