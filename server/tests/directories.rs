@@ -195,6 +195,16 @@ fn damaged_records_are_replaced_on_request() {
     assert_eq!(harness.read("data/member/ringbolt"), "ringbolt data 8\n");
 }
 
+#[test]
+fn the_log_says_why_the_file_of_members_cannot_be_examined() {
+    let harness = with_data("member-loop", &[]);
+    harness.shell("ln -sf members loop && mv loop data/member/keyspaces/default/members");
+    let server = harness.start(&[]);
+    let warning = server.line("ignoring a damaged file").expect("a warning");
+    assert!(warning["error"].as_str().expect("a cause").contains("symbolic links"), "{warning}");
+    assert!(server.holds("key", "first value"));
+}
+
 /// Undoes the steps of a first start one by one, which gives the states that a kill can leave.
 #[test]
 fn an_interrupted_first_start_can_be_repeated() {

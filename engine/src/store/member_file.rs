@@ -125,10 +125,12 @@ impl MemberFile {
     /// Like [`MemberFile::load`], but returns `Ok(None)` only if there is certainly no file.
     pub(super) async fn try_load(io: &Io, directory: &Path) -> Result<Option<MemberFile>, String> {
         let path = directory.join(MEMBER_FILE);
-        if io.disk().size(&path).await.map_err(|error| error.to_string())?.is_none() {
-            return Ok(None);
-        }
-        let bytes = read_all(io, &path).await.map_err(|error| error.to_string());
+        let bytes = match io.disk().size(&path).await {
+            Ok(None) => return Ok(None),
+            Ok(Some(_)) => read_all(io, &path).await,
+            Err(error) => Err(error),
+        };
+        let bytes = bytes.map_err(|error| error.to_string());
         let file = bytes.and_then(|bytes| MemberFile::decode(&bytes)).map(Some);
         let path = path.display();
         file.inspect_err(|error| tracing::warn!(%path, error, "ignoring a damaged file"))
