@@ -37,6 +37,7 @@ use crate::corruption::Corruption;
 use crate::limits::{COMPACTION_STEPS_PER_SLICE_MAX, REPLAY_TIME_MAX};
 use crate::peer::Network;
 use crate::peer::frame::Refusal;
+use crate::peer::siblings::is_founder;
 use crate::state::{Command, Members, RemovalStatus, State, StateConfig};
 use crate::types::{RaftIndex, Term};
 use crate::wal::{self, Batch, Doubt, Entry, HardState, Identity, Recovered, Run, Wal};
@@ -232,11 +233,16 @@ async fn refuse_unreadable_member_file(
     if was_absent || is_absent {
         return Ok(());
     }
-    Err(OpenError::Bootstrap(format!(
-        "{} cannot be read, and no WAL names the peers; nothing was changed. {}",
-        path.display(),
+    Err(unknown_peers(config, "cannot be read"))
+}
+
+fn unknown_peers(config: &ReplicaConfig, problem: &str) -> OpenError {
+    OpenError::Bootstrap(format!(
+        "{} {problem}, and no WAL names the peers; nothing was changed. {}. If no member has its \
+         data, move all data directories away and start a new cluster",
+        config.directory.join(MEMBER_FILE).display(),
         advice::replace("ID")
-    )))
+    ))
 }
 
 fn is_damage(error: &OpenError) -> bool {
@@ -297,6 +303,11 @@ async fn open_and_replay(
         }
         if file.members.is_empty() {
             refuse_unreadable_member_file(io, config, was_absent).await?;
+            // Only a sole founder creates its WAL before the file, so any other member has lost it.
+            let Identity { cluster_id, member_id } = identity;
+            if state.applied() == RaftIndex(0) && !is_founder(cluster_id, member_id) {
+                return Err(unknown_peers(config, "is missing"));
+            }
         }
         let mut log = replayed(&state, &recovered, stored.is_some());
         let file = next_file::recall(file, &log, config.cluster.max_learners)?;

@@ -201,6 +201,23 @@ fn a_member_without_a_readable_member_list_is_replaced() {
     site.join(2, &a, 0).assert_keys(&["old"]);
 }
 
+/// In the mode `memory`, no other file names the peers.
+#[test]
+fn a_member_in_memory_whose_member_list_is_deleted_does_not_start_alone() {
+    let (site, memory) = (Site::new("deleted-list"), ["--fsync=memory"]);
+    let mut servers = site.start([0, 1, 2], &memory);
+    servers[0].write("old");
+    servers.iter_mut().for_each(|server| server.assert_keys(&["old"]));
+    drop(servers);
+    for (index, host) in site.hosts[..3].iter().enumerate() {
+        host.shell(&format!("rm {DEFAULT}/members"));
+        site.refusal(index, &memory, &["members is missing", REMOVE, "all data directories away"]);
+        host.shell("mv data away");
+    }
+    let [mut a, mut b, mut c] = site.start([0, 1, 2], &memory);
+    assert_unharmed(&mut [&mut a, &mut b, &mut c], &["new"], &["m0", "m1", "m2"]);
+}
+
 #[test]
 fn the_files_of_two_stores_are_restored_from_one_copy() {
     let (site, alone) = (Site::new("two-stores"), listing(&[0]));
