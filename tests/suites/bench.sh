@@ -71,8 +71,7 @@ check_workloads() { # the lines are those of etcd's benchmark, with its flags be
     holds '[.runs[0].operations[].errors] | add == 0'
     holds '.runs[0].operations[2:4] | map(.name) == ["get", "pod get"] and all(.requests > 50)'
 
-    [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"
-    [ "$(ctl lease list)" = "found 0 leases" ] || fail "leases are left"
+    expect_cleanup
     ctl get none --rev=1 || fail "a run without --compact has compacted"
     bench 0 --endpoints "$ENDPOINT" put --total=5 --compact
     fails_with 'has been compacted' ctl get none --rev=1

@@ -21,8 +21,7 @@ check_jobs() { # check_jobs PRODUCT: the jobs check the sizes of their responses
     holds '[.runs[0].figures[] | select(.name | endswith(": elections")) | .value] | length == 12 and add == 0'
     [ "$1" = etcd ] || says 's | [0-9.]* of 10 x quiet' # the longest pass, and the target
     grep -q 'compact-one: ' "$WORK/$1.svg" || fail "the plot lacks a job"
-    [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"
-    [ "$(ctl lease list)" = "found 0 leases" ] || fail "leases are left"
+    expect_cleanup
     kill_server
     echo "$1: twelve jobs, and their cleanup"
 }

@@ -41,3 +41,8 @@ revision() { ctl get none -w json | jq .header.revision; }
 is_beyond() { [ "$(revision)" -gt "$1" ]; }
 
 has_keys() { [ -n "$(must ctl get --prefix /ringbolt-bench/ --keys-only --limit 1)" ]; }
+
+expect_cleanup() { # only the key that the suite has put beside the benchmark's prefix is left
+    [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"
+    [ "$(ctl lease list)" = "found 0 leases" ] || fail "leases are left"
+}
