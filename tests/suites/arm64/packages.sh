@@ -12,8 +12,8 @@ QEMU_USER=(qemu-aarch64 -cpu cortex-a53)
 build_packages() (
     if [ -z "${ARM64_BIN_DIR:-}" ] &&
         [ ! -d "$("${RUSTC:-rustc}" --print target-libdir --target aarch64-unknown-linux-gnu)" ]; then
-        bash tests/suites/arm64/debian.sh rust
-        export RUSTC=$PEERS_DIR/arm64/rust/rustc
+        rustup target add aarch64-unknown-linux-gnu ||
+            skip "Rust's library for arm64 is missing; install it, or set ARM64_BIN_DIR"
     fi
     # In a directory of its own, this long build holds no lock that another suite waits for.
     PACKAGE_ARCH=aarch64 CARGO_TARGET_DIR=$PWD/target/arm64 BIN_DIR=${ARM64_BIN_DIR:-} OUT_DIR=$OUT \

@@ -5,7 +5,7 @@
 #   pages.sh IMAGE_FOLDER BENCHMARK
 set -euo pipefail
 source tests/suites/lib.sh
-bash tests/suites/arm64/debian.sh guest
+bash tests/suites/arm64/debian.sh
 
 DEBIAN=$PEERS_DIR/arm64/guest ROOT=$WORK/root
 MODULES=(virtio_blk crc16 crc32c_generic mbcache jbd2 ext4) # each after those that it needs
