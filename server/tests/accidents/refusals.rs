@@ -201,6 +201,41 @@ fn a_member_without_a_readable_member_list_is_replaced() {
     site.join(2, &a, 0).assert_keys(&["old"]);
 }
 
+/// Damages the founder's file `members` and its WAL's record of the first peer. What is left looks
+/// like the store of a member that has always been alone.
+#[test]
+fn a_founder_whose_files_have_forgotten_its_peers_is_not_repaired_into_a_store_of_its_own() {
+    let (site, alone) = (Site::new("forgotten"), listing(&[0]));
+    let [mut a] = site.start([0], &[&alone]);
+    a.write("early");
+    let b = site.join_as_learner(1, &a, &[0, 1]);
+    let _c = site.join_as_learner(2, &a, &[0, 1, 2]);
+    a.write("late");
+    drop(a);
+    let (host, peer) = (&site.hosts[0], url(1));
+    host.shell(&format!(
+        "cd {DEFAULT} && echo damaged > members && file=$(grep -lF {peer} *.wal | head -1) && \
+         at=$(grep -Fabo {peer} $file | head -1 | cut -d: -f1) && \
+         printf damaged | dd of=$file bs=1 seek=$at conv=notrunc"
+    ));
+    host.shell("cp -a data before");
+    for (flag, expected) in [("--accept-loss", 1), ("--dry-run", 0)] {
+        let (code, text) = host.recover_with(flag, DEFAULT);
+        assert!(code == expected && text.contains(REMOVE), "{text}");
+        assert!(text.contains(&format!("move {DEFAULT}/members away")), "{text}");
+        host.shell("diff -r data before");
+    }
+
+    // The step for a member without peers.
+    host.shell(&format!("mv {DEFAULT}/members ."));
+    let (code, text) = host.recover(DEFAULT);
+    assert!(code == 0 && text.contains("(1 keys)") && text.contains("start alone"), "{text}");
+
+    b.remove(&b.id_at(0));
+    host.shell("mv data away");
+    site.join_as_learner(0, &b, &[0, 1, 2]).assert_keys(&["early", "late"]);
+}
+
 /// In the mode `memory`, no other file names the peers.
 #[test]
 fn a_member_in_memory_whose_member_list_is_deleted_does_not_start_alone() {

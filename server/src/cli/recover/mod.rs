@@ -14,13 +14,16 @@ pub(super) mod report;
 mod target;
 
 use std::error::Error;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use ringbolt_engine::store::{LossReport, StorePaths, accept_loss, preview_loss};
+use ringbolt_engine::store::{
+    LossReport, MEMBER_FILE, StorePaths, accept_loss, listed_members, preview_loss,
+};
 use ringbolt_engine::wal::{Mode, OpenError, Recovered, Wal, WalConfig};
-use ringbolt_engine::{checkpoint, replica};
+use ringbolt_engine::{advice, checkpoint, replica};
 use ringbolt_io::{Io, is_media_error};
 
 use super::progress;
@@ -132,6 +135,9 @@ fn recover(options: Options) -> Result<String, String> {
             // blocks.
             loss => loss.ok(),
         };
+        if loss.as_ref().is_none_or(|loss| loss.damage.is_some()) {
+            check_member_file(&options.directory)?;
+        }
         if is_lost {
             wal_dir::begin_anew(&pair)?;
         }
@@ -140,6 +146,30 @@ fn recover(options: Options) -> Result<String, String> {
     let mut written = written.iter().filter(|it| it.exists());
     let given = owner.map_or(Ok(()), |owner| written.try_for_each(|it| owner.give_tree(it)));
     result.and_then(|report| given.map(|()| report))
+}
+
+/// Fails if the file `members` is damaged. The entries that a repair discards may then be the only
+/// record of the peers, and without them this member would start alone beside its own cluster.
+fn check_member_file(directory: &Path) -> Result<(), String> {
+    let path = directory.join(MEMBER_FILE);
+    let shown = path.display();
+    match std::fs::read(&path) {
+        Ok(bytes) if listed_members(&bytes).is_some() => Ok(()),
+        // Early releases did not write the file for a member without peers.
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            eprintln!(
+                "warning: {shown} is missing, so after a repair this member may start alone. If \
+                 other members have the data, replace it instead of starting it"
+            );
+            Ok(())
+        }
+        _ => Err(format!(
+            "Nothing was changed, because {shown} is damaged too, and after a repair this member \
+             may start alone.\nIf it has no peers, or none of them has the data, move {shown} \
+             away and run this command again.\nOtherwise replace it. {}",
+            advice::replace("ID")
+        )),
+    }
 }
 
 fn dry_run(paths: &StorePaths, loss: &LossReport, is_wal_lost: bool) -> String {
@@ -157,12 +187,11 @@ fn dry_run(paths: &StorePaths, loss: &LossReport, is_wal_lost: bool) -> String {
         );
     };
     let mount = if is_wal_lost { format!("{MOUNT}.\n") } else { String::new() };
-    format!(
-        "{}\n{}\n{mount}Nothing was changed. To accept this, run: {}",
-        report::damage(damage),
-        report::loss(loss),
-        recover_command(directory, paths.separate_wal())
-    )
+    let next = check_member_file(directory).err().unwrap_or_else(|| {
+        let command = recover_command(directory, paths.separate_wal());
+        format!("Nothing was changed. To accept this, run: {command}")
+    });
+    format!("{}\n{}\n{mount}{next}", report::damage(damage), report::loss(loss))
 }
 
 /// Repairs the WAL, and returns the report. No file is changed unless the preview `loss` or the
