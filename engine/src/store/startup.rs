@@ -238,8 +238,8 @@ async fn refuse_unreadable_member_file(
 
 fn unknown_peers(config: &ReplicaConfig, problem: &str) -> OpenError {
     OpenError::Bootstrap(format!(
-        "{} {problem}, and no WAL names the peers; nothing was changed. {}. If no member has its \
-         data, move all data directories away and start a new cluster",
+        "{} {problem}, and no WAL names the peers; nothing was changed. {}. If no member has data \
+         in any keyspace, move all data directories away and start a new cluster",
         config.directory.join(MEMBER_FILE).display(),
         advice::replace("ID")
     ))
