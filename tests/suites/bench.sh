@@ -113,7 +113,7 @@ check_replay() { # check_replay PRODUCT: each kind of write comes back as one re
         bench 0 --endpoints "$ENDPOINT" replay "$file" --speed 20
         holds '.requests == 7 and .errors == 0 and (.warnings | all(contains("is cut") | not))'
     done
-    [ "$(ctl get --prefix '' --keys-only | xargs)" = /ringbolt-bench0 ] || fail "keys are left, or lost"
+    expect_cleanup
     ctl get none --rev="$before" || fail "a replay without --compact has compacted"
 }
 
