@@ -237,11 +237,25 @@ async fn refuse_unreadable_member_file(
 }
 
 fn unknown_peers(config: &ReplicaConfig, problem: &str) -> OpenError {
-    OpenError::Bootstrap(format!(
-        "{} {problem}, and no WAL names the peers; nothing was changed. {}. If no member has data \
-         in any keyspace, move all data directories away and start a new cluster",
-        config.directory.join(MEMBER_FILE).display(),
+    let replace = format!(
+        "{}. If no member has data in any keyspace, move all data directories away and start a new \
+         cluster",
         advice::replace("ID")
+    );
+    let next = match (config.mode, &config.cluster.bootstrap) {
+        // This directory holds no data, and the default keyspace knows the peers.
+        (Mode::Memory, Bootstrap::Follow) => {
+            format!("Move {} away, and start again", config.directory.display())
+        }
+        (Mode::Memory, _) => replace,
+        _ => format!(
+            "If no other member has the data, first see what is left here with: ringbolt recover \
+             --dry-run. {replace}"
+        ),
+    };
+    OpenError::Bootstrap(format!(
+        "{} {problem}, and no WAL names the peers; nothing was changed. {next}",
+        config.directory.join(MEMBER_FILE).display()
     ))
 }
 

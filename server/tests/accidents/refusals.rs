@@ -229,7 +229,8 @@ fn a_founder_whose_files_have_forgotten_its_peers_is_not_repaired_into_a_store_o
     // The step for a member without peers.
     host.shell(&format!("mv {DEFAULT}/members ."));
     let (code, text) = host.recover(DEFAULT);
-    assert!(code == 0 && text.contains("(1 keys)") && text.contains("start alone"), "{text}");
+    assert!(code == 0 && text.contains("(1 keys)"), "{text}");
+    assert!(text.lines().last().is_some_and(|it| it.contains("do not start this one")), "{text}");
 
     b.remove(&b.id_at(0));
     host.shell("mv data away");
@@ -251,6 +252,35 @@ fn a_member_in_memory_whose_member_list_is_deleted_does_not_start_alone() {
     }
     let [mut a, mut b, mut c] = site.start([0, 1, 2], &memory);
     assert_unharmed(&mut [&mut a, &mut b, &mut c], &["new"], &["m0", "m1", "m2"]);
+}
+
+#[test]
+fn a_sole_member_without_its_member_list_and_its_manifest_keeps_its_data() {
+    let (site, alone) = (Site::new("sole-list"), listing(&[0]));
+    site.spawn(0, &[&alone]).ready().write("old");
+    site.hosts[0].shell(&format!("cd {DEFAULT} && rm mark && echo damaged > members"));
+    site.refusal(0, &[&alone], &["cannot be read", "ringbolt recover --dry-run"]);
+    let (_, text) = site.hosts[0].recover_with("--dry-run", DEFAULT);
+    site.hosts[0].shell(&format!("mv {} .", after(&text, "has the data, move ")));
+    assert_eq!(site.hosts[0].recover(DEFAULT).0, 0);
+    site.spawn(0, &[&alone]).ready().assert_keys(&["old"]);
+}
+
+#[test]
+fn the_member_list_of_a_keyspace_in_memory_does_not_cost_the_other_keyspaces() {
+    let site = Site::new("cache-list");
+    let memory = ["--keyspace=cache,fsync=memory,listen-client-urls=unix://cache.sock"];
+    let mut servers = site.start([0, 1, 2], &memory);
+    servers[0].write("old");
+    servers.iter_mut().for_each(|server| server.assert_keys(&["old"]));
+    drop(servers);
+    for (index, host) in site.hosts[..3].iter().enumerate() {
+        host.shell("echo damaged > data/member/keyspaces/cache/members");
+        let refusal = site.refusal(index, &memory, &["cache away, and start again"]);
+        host.shell(&format!("mv {} away", after(&refusal, "Move ")));
+    }
+    let [mut a, mut b, mut c] = site.start([0, 1, 2], &memory);
+    assert_unharmed(&mut [&mut a, &mut b, &mut c], &["old", "then"], &["m0", "m1", "m2"]);
 }
 
 #[test]

@@ -135,13 +135,14 @@ fn recover(options: Options) -> Result<String, String> {
             // blocks.
             loss => loss.ok(),
         };
-        if loss.as_ref().is_none_or(|loss| loss.damage.is_some()) {
-            check_member_file(&options.directory)?;
-        }
+        let is_damaged = loss.as_ref().is_none_or(|loss| loss.damage.is_some());
+        let caveat =
+            if is_damaged { check_member_file(&options.directory)? } else { String::new() };
         if is_lost {
             wal_dir::begin_anew(&pair)?;
         }
-        repair(&io, &wal, config, loss).await.map_err(|error| error.to_string())
+        let report = repair(&io, &wal, config, loss).await.map_err(|error| error.to_string())?;
+        Ok(format!("{report}{caveat}"))
     });
     let mut written = written.iter().filter(|it| it.exists());
     let given = owner.map_or(Ok(()), |owner| written.try_for_each(|it| owner.give_tree(it)));
@@ -150,23 +151,23 @@ fn recover(options: Options) -> Result<String, String> {
 
 /// Fails if the file `members` is damaged. The entries that a repair discards may then be the only
 /// record of the peers, and without them this member would start alone beside its own cluster.
-fn check_member_file(directory: &Path) -> Result<(), String> {
+///
+/// Early releases did not write the file for a member without peers. So if it is missing, this only
+/// returns a line for the end of the report.
+fn check_member_file(directory: &Path) -> Result<String, String> {
     let path = directory.join(MEMBER_FILE);
     let shown = path.display();
     match std::fs::read(&path) {
-        Ok(bytes) if listed_members(&bytes).is_some() => Ok(()),
-        // Early releases did not write the file for a member without peers.
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            eprintln!(
-                "warning: {shown} is missing, so after a repair this member may start alone. If \
-                 other members have the data, replace it instead of starting it"
-            );
-            Ok(())
-        }
+        Ok(bytes) if listed_members(&bytes).is_some() => Ok(String::new()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(format!(
+            "\nBut if other members have the data, do not start this one. {shown} is missing, so \
+             it may start alone and split the cluster. {}",
+            advice::replace("ID")
+        )),
         _ => Err(format!(
             "Nothing was changed, because {shown} is damaged too, and after a repair this member \
              may start alone.\nIf it has no peers, or none of them has the data, move {shown} \
-             away and run this command again.\nOtherwise replace it. {}",
+             away and run this command again.\nOtherwise this member must be replaced. {}",
             advice::replace("ID")
         )),
     }
@@ -187,10 +188,11 @@ fn dry_run(paths: &StorePaths, loss: &LossReport, is_wal_lost: bool) -> String {
         );
     };
     let mount = if is_wal_lost { format!("{MOUNT}.\n") } else { String::new() };
-    let next = check_member_file(directory).err().unwrap_or_else(|| {
-        let command = recover_command(directory, paths.separate_wal());
-        format!("Nothing was changed. To accept this, run: {command}")
-    });
+    let command = recover_command(directory, paths.separate_wal());
+    let next = match check_member_file(directory) {
+        Ok(caveat) => format!("Nothing was changed. To accept this, run: {command}{caveat}"),
+        Err(refusal) => refusal,
+    };
     format!("{}\n{}\n{mount}{next}", report::damage(damage), report::loss(loss))
 }
 
