@@ -237,20 +237,19 @@ async fn refuse_unreadable_member_file(
 }
 
 fn unknown_peers(config: &ReplicaConfig, problem: &str) -> OpenError {
-    let replace = format!(
-        "{}. If no member has data in any keyspace, move all data directories away and start a new \
-         cluster",
-        advice::replace("ID")
-    );
+    let (directory, replace) = (config.directory.display(), advice::replace("ID"));
+    // In the mode `memory` this directory holds no data, but those of other keyspaces may.
     let next = match (config.mode, &config.cluster.bootstrap) {
-        // This directory holds no data, and the default keyspace knows the peers.
-        (Mode::Memory, Bootstrap::Follow) => {
-            format!("Move {} away, and start again", config.directory.display())
-        }
-        (Mode::Memory, _) => replace,
+        (Mode::Memory, Bootstrap::Follow) => format!("Move {directory} away, and start again"),
+        (Mode::Memory, _) => format!(
+            "If this member has no peers, or all members refuse like this, move only {directory} \
+             away and start again. Otherwise this member must be replaced. {replace}"
+        ),
         _ => format!(
-            "If no other member has the data, first see what is left here with: ringbolt recover \
-             --dry-run. {replace}"
+            "If no other member has the data, first see what is left here with `ringbolt recover \
+             --dry-run --directory=DIR`, where DIR is the directory of that file. {replace}. If no \
+             member has data in any keyspace, move all data directories away and start a new \
+             cluster"
         ),
     };
     OpenError::Bootstrap(format!(

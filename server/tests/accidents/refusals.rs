@@ -247,8 +247,8 @@ fn a_member_in_memory_whose_member_list_is_deleted_does_not_start_alone() {
     drop(servers);
     for (index, host) in site.hosts[..3].iter().enumerate() {
         host.shell(&format!("rm {DEFAULT}/members"));
-        site.refusal(index, &memory, &["members is missing", REMOVE, "all data directories away"]);
-        host.shell("mv data away");
+        let refusal = site.refusal(index, &memory, &["members is missing", REMOVE]);
+        host.shell(&format!("mv {} away", after(&refusal, "move only ")));
     }
     let [mut a, mut b, mut c] = site.start([0, 1, 2], &memory);
     assert_unharmed(&mut [&mut a, &mut b, &mut c], &["new"], &["m0", "m1", "m2"]);
