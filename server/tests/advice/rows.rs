@@ -32,7 +32,15 @@ const CLUSTER: &[Row] = &[
         next: "Give the new cluster its own addresses.",
     },
     Row {
-        words: &["no WAL names the peers", "none is repaired in place"],
+        words: &["no WAL names the peers"],
+        cause: "The keyspace's file `members` is damaged or missing.",
+        next: "If other members have the data, [replace this \
+               one](../manual/cluster.md#replacing-a-member). Otherwise [recover what is \
+               left](recovery.md#accepting-a-loss), or in the mode `memory` move only that \
+               keyspace's directory away.",
+    },
+    Row {
+        words: &["none is repaired in place"],
         cause: "This member's data is damaged or incomplete, and its peers cannot repair it.",
         next: "[Replace it](../manual/cluster.md#replacing-a-member).",
     },
