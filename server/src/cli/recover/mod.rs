@@ -161,13 +161,13 @@ fn check_member_file(directory: &Path) -> Result<String, String> {
         Ok(bytes) if listed_members(&bytes).is_some() => Ok(String::new()),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(format!(
             "\nBut if other members have the data, do not start this one. {shown} is missing, so \
-             it may start alone and split the cluster. {}",
+             this member may start alone and split the cluster. {}",
             advice::replace("ID")
         )),
         _ => Err(format!(
-            "Nothing was changed, because {shown} is damaged too, and after a repair this member \
-             may start alone.\nIf it has no peers, or none of them has the data, move {shown} \
-             away and run this command again.\nOtherwise this member must be replaced. {}",
+            "Nothing was changed, because {shown} cannot be read, and after a repair this member \
+             may start alone.\nIf this member has no peers, or none of them has the data, move \
+             {shown} away and run this command again.\nOtherwise this member must be replaced. {}",
             advice::replace("ID")
         )),
     }
